@@ -1,6 +1,6 @@
-# Recording rules and alerts. What each alert means, and what to type: docs/runbook.md, under the alert's name.
+# Recording rules and alerts. docs/runbook.md explains each alert and what to do about it.
 #
-# severity: critical is for now, whatever the hour: clients are refused, or soon will be. warning is for the day.
+# Severity `critical` should page: clients are being rejected, or soon will be. `warning` can wait for working hours.
 #
 #   promtool check rules rules.yaml && promtool test rules rules.test.yaml
 
@@ -9,12 +9,12 @@ groups:
     rules:
       - record: rule:tidegate_sessions:rate5m
         expr: sum by (job, rule) (rate(tidegate_sessions_total[5m]))
-      # The reasons that docs/metrics.md calls faults.
+      # Sessions that ended because a backend or a node failed. docs/metrics.md lists the reasons.
       - record: rule:tidegate_sessions_failed:rate5m
         expr: sum by (job, rule) (rate(tidegate_sessions_total{reason=~"no_backend|circuit_open|max_requests|backend_full|queue_full|queue_timeout|connect_failed|connect_timeout|no_local_port|backend_tls_failed|backend_http2_failed|upstream_reset|upstream_lost|upstream_tls_broken|answer_truncated|panic"}[5m]))
       - record: rule:tidegate_requests:rate5m
         expr: sum by (job, rule) (rate(tidegate_requests_total[5m]))
-      # Groups of a route (`web/api`, `web/api#2`) serve the same requests, those without weight none.
+      # The groups of a route (`web/api`, `web/api#2`) are added up. Groups with weight 0 receive no requests and are left out.
       - record: rule:tidegate_backend_states:sum
         expr: |
           sum by (job, rule, state) (label_replace(
@@ -27,8 +27,8 @@ groups:
 
   - name: tidegate-alerts
     rules:
-      # Nodes that are gone have no metrics, so those of the last day tell that there was a cluster. One that is taken down for good
-      # fires for as long: silence it.
+      # Dead nodes export no metrics, so the samples of the last day identify the cluster. A decommissioned cluster keeps firing
+      # for a day: silence the alert.
       - alert: TidegateNoNode
         expr: |
           max by (job) (max_over_time(tidegate_ready[1d])) unless max by (job) (tidegate_ready) == 1
@@ -36,10 +36,10 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "No node of the cluster is ready"
-          description: "Clients reach nobody, or balancers in front have no node to send them to."
+          summary: "No node in the cluster is ready"
+          description: "Clients cannot connect, or the load balancer in front has no node to send them to."
           runbook_url: docs/runbook.md#tidegatenonode
-      # Backends that were all drained are no fault: somebody has done that with --force.
+      # Does not fire when all backends are drained, because an operator did that deliberately with --force.
       - alert: TidegateNoBackend
         expr: |
           sum by (job, rule) (rule:tidegate_backend_states:sum{state="up"}) == 0
@@ -47,11 +47,11 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.rule }} has no backend left"
-          description: "Every node finds all of its backends down: its clients are refused."
+          summary: "{{ $labels.rule }} has no healthy backend"
+          description: "All of its backends are down on every node, so its clients cannot be served."
           runbook_url: docs/runbook.md#tidegatenobackend
-      # A twentieth, and one in ten seconds at least: a failed session at night in a rule that has three is no outage. What swings around
-      # that is one alert (`keep_firing_for` needs Prometheus 2.42).
+      # Requires more than 5% and more than 0.1 failures per second, so that a single failure on a quiet rule does not page.
+      # `keep_firing_for` (Prometheus 2.42 or later) prevents flapping around the threshold.
       - alert: TidegateSessionsFail
         expr: |
           rule:tidegate_sessions_failed:rate5m / rule:tidegate_sessions:rate5m > 0.05
@@ -60,8 +60,8 @@ groups:
         keep_firing_for: 10m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the sessions of {{ $labels.rule }} fail"
-          description: "By a fault of backends or nodes, not of clients."
+          summary: "{{ $value | humanizePercentage }} of sessions to {{ $labels.rule }} are failing"
+          description: "The failures are caused by backends or nodes, not by clients."
           runbook_url: docs/runbook.md#tidegatesessionsfail
       - alert: TidegateRequestsFail
         expr: |
@@ -71,165 +71,167 @@ groups:
         keep_firing_for: 10m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.rule }} get a 5xx"
-          description: "Answered so by backends, or by the nodes in their place."
+          summary: "{{ $value | humanizePercentage }} of requests to {{ $labels.rule }} are failing"
+          description: "Backends or nodes are returning 5xx responses."
           runbook_url: docs/runbook.md#tidegaterequestsfail
       - alert: TidegateNoLocalPort
         expr: sum by (job, instance) (increase(tidegate_sessions_total{reason="no_local_port"}[5m])) > 0
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} has no local port left"
-          description: "It cannot open all the connections to backends that its clients need."
+          summary: "{{ $labels.instance }} has run out of ephemeral ports"
+          description: "The node cannot open all the backend connections that its clients need."
           runbook_url: docs/runbook.md#tidegatenolocalport
       - alert: TidegateAcceptPauses
         expr: sum by (job, instance, cause) (increase(tidegate_accept_pauses_total[5m])) > 0
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} keeps clients waiting: {{ $labels.cause }}"
-          description: "It pauses accepting again and again, because a resource has run out."
+          summary: "{{ $labels.instance }} is delaying new connections: {{ $labels.cause }}"
+          description: "The node repeatedly stops accepting connections because a resource is exhausted."
           runbook_url: docs/runbook.md#tidegateacceptpauses
-      # An ordinary restart leaves, and does not fail.
+      # A node that shuts down gracefully is reported as `left`, not as `failed`.
       - alert: TidegateNodeFailed
         expr: max by (job) (tidegate_members{state="failed"}) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value }} of the cluster's nodes have failed"
-          description: "The others carry the traffic. A node that failed is shown until it is back, or for three days."
+          summary: "{{ $value }} cluster node(s) failed"
+          description: "The remaining nodes carry the traffic. A failed node is reported until it returns, for up to three days."
           runbook_url: docs/runbook.md#tidegatenodefailed
       - alert: TidegateNodeAlone
         expr: tidegate_gossip_alone == 1
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} receives nothing from its peers"
-          description: "It serves, by limits, bans and verdicts of its own."
+          summary: "{{ $labels.instance }} is isolated from its peers"
+          description: "The node still serves traffic, using only its local limits, bans and health checks."
           runbook_url: docs/runbook.md#tidegatenodealone
-      # Ten minutes: a server that is restarted or rolled out is back by then.
+      # Ten minutes allow for a restart or a deployment.
       - alert: TidegateBackendDown
         expr: max by (job, rule) (tidegate_backend_states{state="down"}) > 0
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value }} backends of {{ $labels.rule }} are down"
-          description: "The others have its share. Drained backends do not count."
+          summary: "{{ $value }} backend(s) of {{ $labels.rule }} down"
+          description: "The remaining backends carry the traffic. Drained backends are not counted."
           runbook_url: docs/runbook.md#tidegatebackenddown
-      # One that is back each time before the alert above has waited for it. Twice an hour is a restart, and its second try.
+      # Covers a backend that always recovers before TidegateBackendDown fires. A few restarts per hour are tolerated.
       - alert: TidegateBackendFlaps
         expr: max by (job, rule, backend) (changes(tidegate_backend_up[1h])) > 9
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.backend }} ({{ $labels.rule }}) goes down again and again"
-          description: "{{ $value }} times within an hour it went down or came back."
+          summary: "{{ $labels.backend }} ({{ $labels.rule }}) is flapping"
+          description: "The backend changed between up and down {{ $value }} times in the last hour."
           runbook_url: docs/runbook.md#tidegatebackendflaps
       - alert: TidegateCircuitOpen
         expr: max by (job, rule, backend) (tidegate_breaker_open) == 1
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "The circuit of {{ $labels.backend }} ({{ $labels.rule }}) stays open"
-          description: "The backend answers every probe with an error."
+          summary: "The circuit breaker for {{ $labels.backend }} ({{ $labels.rule }}) remains open"
+          description: "No probe request to the backend has succeeded."
           runbook_url: docs/runbook.md#tidegatecircuitopen
-      # Whoever edits the file sees the fault at once; this is for what stays.
+      # The delay gives the person who is editing the file time to fix the error.
       - alert: TidegateConfigRefused
         expr: tidegate_config_ok == 0
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has refused its configuration"
-          description: "It runs on with the one before."
+          summary: "{{ $labels.instance }} rejected its configuration"
+          description: "The node is still running the previous configuration."
           runbook_url: docs/runbook.md#tidegateconfigrefused
       - alert: TidegateConfigDrift
         expr: max by (job) (tidegate_config_drift) > 0
         for: 30m
         labels: { severity: warning }
         annotations:
-          summary: "The nodes' configurations differ"
-          description: "By more than what differs by nature, and for longer than a roll-out takes."
+          summary: "Nodes are running different configurations"
+          description: "They differ in more than node-specific settings, and for longer than a rollout should take."
           runbook_url: docs/runbook.md#tidegateconfigdrift
-      # Most renew 30 days ahead. Of certificates that live for less than two weeks, take a third of their life.
+      # Certificates are usually renewed 30 days ahead. For lifetimes under two weeks, set the threshold to a third of the lifetime.
       - alert: TidegateCertificateExpires
         expr: min by (job, kind, name) (tidegate_certificate_expiry_timestamp_seconds{kind=~"certificate|authority"}) - time() < 7 * 86400
         for: 1h
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.name }} ({{ $labels.kind }}) ends in {{ $value | humanizeDuration }}"
-          description: "Its renewal is late."
+          summary: "{{ $labels.name }} ({{ $labels.kind }}) expires in {{ $value | humanizeDuration }}"
+          description: "Its renewal is overdue."
           runbook_url: docs/runbook.md#tidegatecertificateexpires
       - alert: TidegateCertificateEnds
         expr: min by (job, kind, name) (tidegate_certificate_expiry_timestamp_seconds{kind=~"certificate|authority"}) - time() < 86400
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.name }} ({{ $labels.kind }}) ends within a day, or has ended"
-          description: "Clients refuse it from then on."
+          summary: "{{ $labels.name }} ({{ $labels.kind }}) expires within a day or has expired"
+          description: "Clients reject an expired certificate."
           runbook_url: docs/runbook.md#tidegatecertificateends
       - alert: TidegateRevocationsOverdue
         expr: min by (job, kind, name) (tidegate_certificate_expiry_timestamp_seconds{kind=~"revocation_list|ocsp_response"}) - time() < 0
         for: 1h
         labels: { severity: warning }
         annotations:
-          summary: "The {{ $labels.kind }} of {{ $labels.name }} is overdue"
-          description: "What was revoked since then is not known."
+          summary: "The {{ $labels.kind }} for {{ $labels.name }} is out of date"
+          description: "Its next update is overdue, so recent revocations are unknown."
           runbook_url: docs/runbook.md#tidegaterevocationsoverdue
       - alert: TidegateCertificatesRefused
         expr: tidegate_certificates_ok == 0
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} cannot use its new certificates"
-          description: "The ones before stay in use until they end."
+          summary: "{{ $labels.instance }} cannot load its new TLS files"
+          description: "The previous certificates remain in use and will eventually expire."
           runbook_url: docs/runbook.md#tidegatecertificatesrefused
       - alert: TidegateDuplicateNode
         expr: max by (job) (tidegate_gossip_duplicates) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "Two nodes have one name, or claim one address"
+          summary: "Two nodes have the same name or advertise the same address"
+          description: "Give each node a unique cluster.node_name and cluster.advertise_addr."
           runbook_url: docs/runbook.md#tidegateduplicatenode
       - alert: TidegateClonedNode
         expr: max by (job) (tidegate_gossip_clones) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "Two nodes run from one state directory"
+          summary: "Two nodes are running with the same node ID"
+          description: "A state directory was copied. Stop one node and restart it with an empty cluster.state_dir."
           runbook_url: docs/runbook.md#tidegateclonednode
-      # The reasons left out come up for moments when nodes meet.
+      # The excluded reasons occur briefly whenever a node joins.
       - alert: TidegateGossipDropped
         expr: sum by (job, instance, reason) (rate(tidegate_gossip_dropped_total{reason!~"own|replay|unaddressed|unknown_boot|unknown_sender|rate_limited"}[10m])) > 0.1
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} drops gossip: {{ $labels.reason }}"
-          description: "Somebody sends what is not of this cluster, or a node has other keys."
+          summary: "{{ $labels.instance }} is dropping gossip: {{ $labels.reason }}"
+          description: "The sender is not part of this cluster, or it uses different keys."
           runbook_url: docs/runbook.md#tidegategossipdropped
-      # A cluster that was never given keys has chosen that.
+      # Does not fire for a cluster that has no keys at all.
       - alert: TidegateGossipPlaintext
         expr: tidegate_gossip_authenticated == 0 and tidegate_gossip_sealing_key > 0
         for: 1d
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has keys and still accepts plaintext"
-          description: "Whoever reaches its gossip port can join. A move to keys was not finished."
+          summary: "{{ $labels.instance }} has gossip keys but still accepts plaintext"
+          description: "The migration to encrypted gossip is incomplete. Anyone who can reach the gossip port can join."
           runbook_url: docs/runbook.md#tidegategossipplaintext
       - alert: TidegateLimitTableFull
         expr: sum by (job, instance, rule) (increase(tidegate_limit_untracked_total[10m])) > 0
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "The rate limit of {{ $labels.rule }} does not hold for all clients at {{ $labels.instance }}"
-          description: "More clients come at once than it can count."
+          summary: "The rate limit of {{ $labels.rule }} is not enforced for all clients on {{ $labels.instance }}"
+          description: "There are more active clients than the limit can track (max_keys)."
           runbook_url: docs/runbook.md#tidegatelimittablefull
       - alert: TidegateAccessLogDropped
         expr: sum by (job, instance) (increase(tidegate_access_log_dropped_total[10m])) > 0
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} loses lines of its access log"
-          description: "The disk, or whoever reads the log, cannot keep up."
+          summary: "{{ $labels.instance }} is dropping access log lines"
+          description: "The disk is full, or the disk or log reader cannot keep up."
           runbook_url: docs/runbook.md#tidegateaccesslogdropped
       - alert: TidegateStateNotWritten
         expr: sum by (job, instance) (increase(tidegate_state_writes_total{result="failed"}[10m])) > 0
@@ -237,5 +239,5 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} cannot write its state"
-          description: "After a restart it would come back without its id and its overrides, or with an older configuration."
+          description: "After a restart, the node could lose its ID and overrides, or fall back to an older configuration."
           runbook_url: docs/runbook.md#tidegatestatenotwritten
