@@ -33,6 +33,7 @@ mod answer;
 mod connected;
 mod families;
 mod hosts;
+mod interfaces;
 mod name_servers;
 mod settings;
 

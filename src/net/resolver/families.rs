@@ -1,7 +1,8 @@
 //! Which address families this host has: an address that it could never reach is no backend.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::{io, ptr};
+use std::net::IpAddr;
+
+use super::interfaces;
 
 /// IPv4 or IPv6.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +41,7 @@ impl Families {
 
     /// By the addresses that the host's interfaces have now; all when they cannot be told.
     pub(super) fn of_host() -> Families {
-        interface_addresses().map_or(Families::ALL, |own| Families::of(&own))
+        interfaces::addresses().map_or(Families::ALL, |own| Families::of(&own))
     }
 
     fn of(own: &[IpAddr]) -> Families {
@@ -77,38 +78,6 @@ impl Families {
 /// A link-local address leads to neighbours alone, and every interface with IPv6 has one.
 fn leads_out(ip: IpAddr) -> bool {
     !ip.is_loopback() && !matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local())
-}
-
-fn interface_addresses() -> io::Result<Vec<IpAddr>> {
-    let mut first = ptr::null_mut();
-    // SAFETY: the list is written to `first`, and freed below.
-    if unsafe { libc::getifaddrs(&raw mut first) } != 0 {
-        return Err(io::Error::last_os_error());
-    }
-    let mut addresses = Vec::new();
-    let mut next = first;
-    // SAFETY: an entry of the list that getifaddrs made; null ends it.
-    while let Some(entry) = unsafe { next.as_ref() } {
-        next = entry.ifa_next;
-        // SAFETY: null, or an address that is as long as its family says.
-        let family = unsafe { entry.ifa_addr.as_ref() }.map(|addr| i32::from(addr.sa_family));
-        match family {
-            Some(libc::AF_INET) => {
-                // SAFETY: the family says that it is one.
-                let addr = unsafe { entry.ifa_addr.cast::<libc::sockaddr_in>().read_unaligned() };
-                addresses.push(Ipv4Addr::from(u32::from_be(addr.sin_addr.s_addr)).into());
-            }
-            Some(libc::AF_INET6) => {
-                // SAFETY: the family says that it is one.
-                let addr = unsafe { entry.ifa_addr.cast::<libc::sockaddr_in6>().read_unaligned() };
-                addresses.push(Ipv6Addr::from(addr.sin6_addr.s6_addr).into());
-            }
-            _ => {}
-        }
-    }
-    // SAFETY: made by getifaddrs above, and nothing of it is kept.
-    unsafe { libc::freeifaddrs(first) };
-    Ok(addresses)
 }
 
 #[cfg(test)]
@@ -149,11 +118,5 @@ mod tests {
         for starting in [host(&[]), host(&["127.0.0.1", "::1"])] {
             assert_eq!(reached(starting).len(), 4, "{starting:?}");
         }
-    }
-
-    #[test]
-    fn a_host_has_its_loopback_address() {
-        let own = interface_addresses().unwrap();
-        assert!(own.contains(&Ipv4Addr::LOCALHOST.into()), "{own:?}");
     }
 }
