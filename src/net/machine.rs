@@ -4,6 +4,7 @@ use std::ffi::CString;
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
+use std::time::Duration;
 
 /// Room on the disk under `path` for who is not root, and its size: bytes.
 ///
@@ -33,6 +34,14 @@ pub(crate) fn clock_is_synchronised() -> io::Result<bool> {
         -1 => Err(io::Error::last_os_error()),
         state => Ok(state != libc::TIME_ERROR && clock.status & libc::STA_UNSYNC == 0),
     }
+}
+
+/// The value of `CLOCK_MONOTONIC`, for comparison by other processes. `Instant` does not expose it.
+pub(crate) fn monotonic_clock() -> Duration {
+    let mut now = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: `now` is writable for the duration of the call, which cannot fail for this clock.
+    unsafe { libc::clock_gettime(libc::CLOCK_MONOTONIC, &raw mut now) };
+    Duration::new(now.tv_sec as u64, now.tv_nsec as u32)
 }
 
 #[cfg(test)]

@@ -33,7 +33,7 @@ pub use connect::{connect, is_out_of_ports, is_resource_exhaustion};
 pub use descriptors::{connections_for, raise_descriptor_limit};
 pub use listener::{PauseCause, Pauses, poll_accept};
 #[cfg(feature = "node")]
-pub(crate) use machine::{clock_is_synchronised, disk_space};
+pub(crate) use machine::{clock_is_synchronised, disk_space, monotonic_clock};
 #[cfg(feature = "node")]
 pub(crate) use options::has_address;
 pub use options::{Keepalive, TcpOptions, bind_listener, bind_listeners, bind_udp};

@@ -58,3 +58,4 @@ pub use demo::demo;
 pub use instance::Node;
 pub use reload::Reload;
 pub use run::run;
+pub use service_manager::{NotifyAddress, NotifyAddressError};

@@ -1,89 +1,103 @@
-//! What the service manager learns of a node, by the protocol of sd_notify(3): when it serves, reads its
-//! configuration and stops, a line of status, and that its threads live. Where nobody has asked for
-//! that (`NOTIFY_SOCKET`), nothing is sent.
+//! Reports the node's state to the service manager with the sd_notify(3) protocol: readiness, reloads,
+//! shutdown, a status line and watchdog keep-alives. Nothing is sent unless `NOTIFY_SOCKET` is set.
+
+mod address;
+mod notifier;
+mod watchdog;
 
 use std::convert::Infallible;
 use std::fmt::Write as _;
-use std::sync::Weak;
+use std::os::unix::ffi::OsStrExt as _;
+use std::sync::{LazyLock, Weak};
 use std::time::Duration;
 
-use sd_notify::NotifyState;
 use tokio::time::{sleep, timeout};
 
+pub use self::address::{NotifyAddress, NotifyAddressError};
+use self::notifier::Notifier;
 use super::instance::Node;
 use crate::base::text::{first_fault, steers};
+use crate::net::monotonic_clock;
 
-/// Longest time between two lines of status.
-const STATUS_INTERVAL: Duration = Duration::from_secs(5);
-/// Between two requests for more time to drain.
+/// Time between two requests to extend the stop timeout.
 const DRAIN_INTERVAL: Duration = Duration::from_secs(2);
-/// What each of them asks for: several may be lost, and a node that hangs is killed soon.
+/// The extension requested each time. Several requests may be lost, and a hung node is still killed soon.
 const DRAIN_EXTENSION: Duration = Duration::from_secs(20);
-/// Characters of a fault that the line of status shows.
-const FAULT_LENGTH: usize = 160;
+/// Maximum time by which pending notifications delay the exit.
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
+/// Maximum number of characters of a configuration error in the status line.
+const MAX_ERROR_LENGTH: usize = 160;
 
-/// The node serves, with its first configuration or after a reload.
+/// Process-wide, like the environment that configures it.
+static NOTIFIER: LazyLock<Option<Notifier>> = LazyLock::new(|| {
+    let value = std::env::var_os("NOTIFY_SOCKET").filter(|value| !value.is_empty())?;
+    let address = NotifyAddress::parse(value.as_bytes()).map_err(std::io::Error::other);
+    let notifier = address.and_then(Notifier::start);
+    notifier.inspect_err(|error| tracing::warn!(?value, %error, "cannot use NOTIFY_SOCKET")).ok()
+});
+
+/// Reports that the node is serving, after startup or a reload.
 pub(super) fn ready(node: &Node) {
-    send(&[NotifyState::Ready, NotifyState::Status(&status_line(node))]);
+    send(format!("READY=1\nSTATUS={}\n", status_line(node)));
 }
 
-/// The node reads its configuration; [`ready`] must follow, whatever comes of it.
+/// Reports that a reload has started. [`ready`] must follow, even if the reload fails.
 pub(super) fn reloading() {
-    // systemd 253 and later want to know since when.
-    if let Ok(now) = NotifyState::monotonic_usec_now() {
-        send(&[NotifyState::Reloading, now]);
-    }
+    // systemd 253 and later require the timestamp.
+    send(format!("RELOADING=1\nMONOTONIC_USEC={}\n", monotonic_clock().as_micros()));
 }
 
-/// The node drains: asks for time as long as it is polled.
+/// Reports that the node is draining, and extends the stop timeout for as long as it is polled.
 pub(super) async fn draining(node: &Node) -> Infallible {
-    let more = NotifyState::ExtendTimeoutUsec(DRAIN_EXTENSION.as_micros() as u32);
+    let _flush = FlushOnDrop;
+    let extension = DRAIN_EXTENSION.as_micros();
     loop {
         let status = status_line(node);
-        send(&[NotifyState::Stopping, more.clone(), NotifyState::Status(&status)]);
+        send(format!("STOPPING=1\nEXTEND_TIMEOUT_USEC={extension}\nSTATUS={status}\n"));
         sleep(DRAIN_INTERVAL).await;
     }
 }
 
-/// Sends the status now and then, and a sign of life as often as the service manager wants one, as long
-/// as every thread that a node cannot do without gives one. Runs on the control runtime, and so stands
-/// for it.
+/// Periodically sends the status line and the watchdog keep-alive, as long as all essential threads
+/// respond. This task runs on the control runtime, so a keep-alive covers that thread too.
 pub(super) async fn watch(node: Weak<Node>) {
-    if std::env::var_os("NOTIFY_SOCKET").is_none() {
+    if NOTIFIER.is_none() {
         return;
     }
-    let watchdog = sd_notify::watchdog_enabled();
-    let interval = interval(watchdog);
+    let watchdog = watchdog::timeout();
+    let interval = watchdog::interval(watchdog);
+    let keep_alive = if watchdog.is_some() { "WATCHDOG=1\n" } else { "" };
     loop {
         sleep(interval).await;
         let Some(node) = node.upgrade() else { return };
-        let stuck = node.stuck_threads(interval).await;
-        if let Some(threads) = stuck {
-            tracing::error!(
+        match node.stuck_threads(interval).await {
+            None => send(format!("{keep_alive}STATUS={}\n", status_line(&node))),
+            Some(threads) => tracing::error!(
                 threads,
                 "no sign of life: the watchdog restarts this node if that lasts"
-            );
-            continue;
+            ),
         }
-        let status = status_line(&node);
-        let alive = watchdog.map(|_| NotifyState::Watchdog);
-        send(&alive.into_iter().chain([NotifyState::Status(&status)]).collect::<Vec<_>>());
     }
 }
 
-/// A third of what the watchdog allows: a wait for threads may take as long, and one sign may be missed.
-fn interval(watchdog: Option<Duration>) -> Duration {
-    watchdog.map_or(STATUS_INTERVAL, |allowed| (allowed / 3).min(STATUS_INTERVAL))
-}
-
-fn send(states: &[NotifyState<'_>]) {
-    // The node does its work all the same.
-    if let Err(error) = sd_notify::notify(states) {
-        tracing::debug!(%error, "the service manager cannot be notified");
+fn send(message: String) {
+    if let Some(notifier) = &*NOTIFIER {
+        notifier.send(message);
     }
 }
 
-/// What an operator wants to see first, in one line.
+/// Keeps a fast shutdown from ending the process before `STOPPING=1` is sent.
+struct FlushOnDrop;
+
+impl Drop for FlushOnDrop {
+    fn drop(&mut self) {
+        if let Some(notifier) = &*NOTIFIER {
+            notifier.flush(FLUSH_TIMEOUT);
+        }
+    }
+}
+
+/// The one-line summary that `systemctl status` shows.
 fn status_line(node: &Node) -> String {
     let fault = node.reload_status.status().error;
     let mut line = match node.ready() {
@@ -110,10 +124,10 @@ fn count(n: u64, what: &str) -> String {
     format!("{n} {what}{}", if n == 1 { "" } else { "s" })
 }
 
-/// The beginning of `text`, without anything that would end the line or steer a terminal.
+/// The start of `text`, without line breaks or terminal controls.
 fn one_line(text: &str) -> String {
     let first = text.lines().next().unwrap_or_default();
-    let mut line: String = first.chars().filter(|c| !steers(*c)).take(FAULT_LENGTH).collect();
+    let mut line: String = first.chars().filter(|c| !steers(*c)).take(MAX_ERROR_LENGTH).collect();
     if line.len() < text.trim_end().len() {
         line.push('…');
     }
@@ -121,9 +135,9 @@ fn one_line(text: &str) -> String {
 }
 
 impl Node {
-    /// Threads that give no sign of life within `patience`; `None`: all live.
-    async fn stuck_threads(&self, patience: Duration) -> Option<&'static str> {
-        if !timeout(patience, self.workers.answer()).await.unwrap_or(false) {
+    /// Names the threads that do not respond within `limit`, if any.
+    async fn stuck_threads(&self, limit: Duration) -> Option<&'static str> {
+        if !timeout(limit, self.workers.answer()).await.unwrap_or(false) {
             return Some("workers");
         }
         let gossips = self.cluster.as_ref().is_none_or(|cluster| cluster.is_running());
@@ -136,16 +150,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sign_of_life_comes_thrice_in_the_time_allowed() {
-        assert_eq!(interval(Some(Duration::from_secs(3))), Duration::from_secs(1));
-        assert_eq!(interval(Some(Duration::from_secs(300))), STATUS_INTERVAL);
-        assert_eq!(interval(None), STATUS_INTERVAL);
-    }
-
-    #[test]
-    fn a_fault_is_one_line_that_steers_no_terminal() {
+    fn error_is_one_line_without_terminal_controls() {
         assert_eq!(one_line("lb.yaml:3: no"), "lb.yaml:3: no");
         assert_eq!(one_line("lb.yaml:3: \u{1b}[2Jno\nREADY=1"), "lb.yaml:3: [2Jno…");
-        assert_eq!(one_line(&"x".repeat(500)).chars().count(), FAULT_LENGTH + 1);
+        assert_eq!(one_line(&"x".repeat(500)).chars().count(), MAX_ERROR_LENGTH + 1);
     }
 }

@@ -7,6 +7,7 @@ use std::str::FromStr;
 use tidegate::admin::Target;
 use tidegate::admin::commands::CommandKind;
 use tidegate::base::Endpoint;
+use tidegate::node::NotifyAddress;
 
 const COMMANDS: [CommandKind; 7] = [
     CommandKind::Ban,
@@ -24,6 +25,11 @@ pub fn take(bytes: &[u8]) {
         if let Err(error) = kind.read(bytes) {
             assert!(!error.text().is_empty());
         }
+    }
+    if let Ok(NotifyAddress::Unix(address)) = NotifyAddress::parse(bytes)
+        && let Some(name) = bytes.strip_prefix(b"@")
+    {
+        assert_eq!(address.as_abstract_namespace(), Some(name));
     }
     let Ok(word) = std::str::from_utf8(bytes) else { return };
     round_trip::<Endpoint>(word);
