@@ -9,11 +9,10 @@
 //! and a wake-up at most once per batch.
 
 use std::convert::Infallible;
-use std::fs::{self, File, OpenOptions};
+use std::fs::File;
 use std::io::{self, Write};
 use std::mem;
 use std::os::fd::AsFd;
-use std::os::unix::fs::FileTypeExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc;
@@ -24,6 +23,7 @@ use parking_lot::{Condvar, Mutex};
 
 use super::plan::{AccessLogOutput, AccessLogPlan};
 
+mod file;
 mod format;
 mod record;
 
@@ -196,15 +196,7 @@ fn open(output: &AccessLogOutput) -> io::Result<File> {
     match output {
         AccessLogOutput::Stdout => Ok(io::stdout().as_fd().try_clone_to_owned()?.into()),
         AccessLogOutput::Stderr => Ok(io::stderr().as_fd().try_clone_to_owned()?.into()),
-        AccessLogOutput::File(path) => {
-            // A named pipe that is opened for reading too does not wait for its reader, which would
-            // hold up a start, a reload and the stop behind it.
-            let pipe = fs::metadata(path).is_ok_and(|about| about.file_type().is_fifo());
-            let mut how = OpenOptions::new();
-            how.append(true).create(true).read(pipe).open(path).map_err(|error| {
-                io::Error::new(error.kind(), format!("{}: {error}", path.display()))
-            })
-        }
+        AccessLogOutput::File(path) => file::open(path),
     }
 }
 
