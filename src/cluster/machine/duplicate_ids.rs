@@ -3,6 +3,8 @@
 //! When a boot becomes known and another one of its node is known already, the other one is
 //! challenged again. After a restart it is dead and does not answer, and is forgotten; when it does
 //! answer, both live. Every node that sees this logs it and informs the two.
+//!
+//! Plaintext gossip has no challenges. There, each of the two notices the other among its peers.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -25,6 +27,8 @@ const CHALLENGES: u32 = 8;
 const PROBE_AGAIN: Duration = Duration::from_secs(10);
 /// How long a duplicate stands that is not confirmed again.
 const STANDS: Duration = Duration::from_secs(30);
+/// Datagrams from a previous boot may arrive this long after a restart.
+const IN_FLIGHT: Duration = Duration::from_secs(2);
 /// Least time between two log lines about duplicates.
 const LOG_EVERY: Duration = Duration::from_secs(60);
 /// Most nodes with duplicates that are remembered.
@@ -68,6 +72,7 @@ impl GossipMachine {
         let DuplicateId { one, other } = self.duplicate_ids.found.get(&own.node)?.pair;
         let other = if one == own { other } else { one };
         let address = self.sessions.as_ref().and_then(|sessions| sessions.address(other));
+        let address = address.or_else(|| Some(self.roster.row(other)?.identity.address));
         let at = address.map(|address: SocketAddr| format!(" at {address}")).unwrap_or_default();
         Some(format!(
             "another process{at} (boot {}) runs with the id of this node, {}: its `cluster.state_dir` is a copy of \
@@ -87,6 +92,22 @@ impl GossipMachine {
         let others: Vec<Actor> = known.filter(|boot| *boot != new).collect();
         for boot in others {
             self.probe(now, boot, new);
+        }
+    }
+
+    /// Without keys, records an active peer that has this node's ID and has sent it a datagram.
+    pub(super) fn detect_plaintext_duplicate(&mut self, now: Instant) {
+        if self.sessions.is_some() {
+            return;
+        }
+        let (own, settled) = (self.setup.actor, self.began + IN_FLIGHT);
+        let duplicate = self.roster.rows().find(|row| {
+            row.identity.actor.node == own.node
+                && row.state.active()
+                && row.last_contact.is_some_and(|contact| contact > settled)
+        });
+        if let Some(other) = duplicate.map(|row| row.identity.actor) {
+            self.record_duplicate(now, DuplicateId { one: own, other });
         }
     }
 

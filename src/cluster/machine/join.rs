@@ -31,6 +31,9 @@ use crate::cluster::wire::{Kind, Reason};
 const NONCE_WINDOW: Duration = Duration::from_secs(10);
 /// How long another node's claim on this node's address is shown.
 const CLAIM_SHOWN: Duration = Duration::from_secs(600);
+/// How long a rejected join with this node's address is reported. The rival retries at least once a
+/// minute.
+const REJECTED_CLAIM_SHOWN: Duration = Duration::from_secs(150);
 /// Least time between two log lines about one problem.
 const LOG_EVERY: Duration = Duration::from_secs(10);
 
@@ -181,6 +184,7 @@ impl GossipMachine {
 
     /// Logs that another node claims this node's address, and refuses it.
     fn report_rival(&mut self, now: Instant, rival: Actor, name: &str, from: SocketAddr) {
+        self.claimed_until = self.claimed_until.max(Some(now + REJECTED_CLAIM_SHOWN));
         if self.may_log(now, "rival", LOG_EVERY) {
             tracing::error!(
                 node = name, boot = %rival, %from, address = %self.setup.address,
@@ -217,8 +221,7 @@ impl GossipMachine {
 
     /// Whether another node claimed this node's address not long ago.
     pub(super) fn claimed_lately(&self) -> bool {
-        let lately = |at| self.handled.saturating_duration_since(at) <= CLAIM_SHOWN;
-        self.claimed.is_some_and(lately)
+        self.claimed_until.is_some_and(|until| self.handled <= until)
     }
 
     /// Gossip may name another actor at this node's address with a higher generation, which wins
@@ -230,7 +233,7 @@ impl GossipMachine {
         if claimed < own.generation || self.left {
             return;
         }
-        self.claimed = Some(now);
+        self.claimed_until = Some(now + CLAIM_SHOWN);
         if self.may_log(now, "claim", LOG_EVERY) {
             tracing::error!(boot = %rival, address = %own.address, "another boot held our address with a later generation: if this repeats, two nodes advertise it");
         }

@@ -121,8 +121,8 @@ pub struct GossipMachine {
     fault: Option<(Instant, String)>,
     isolation: isolation::Isolation,
     absent: absent::Absent,
-    /// When another node last claimed this node's address.
-    claimed: Option<Instant>,
+    /// Until when another node's claim on this node's address is reported.
+    claimed_until: Option<Instant>,
     /// When each kind of repeated log line was last written.
     logged: HashMap<&'static str, Instant>,
 }
@@ -197,7 +197,7 @@ impl GossipMachine {
             fault: None,
             isolation: isolation::Isolation::new(now),
             absent: absent::Absent::default(),
-            claimed: None,
+            claimed_until: None,
             logged: HashMap::new(),
             setup,
         };

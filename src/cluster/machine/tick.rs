@@ -292,6 +292,7 @@ impl GossipMachine {
         }
         self.renew_generation(now);
         self.log_isolation(now);
+        self.detect_plaintext_duplicate(now);
         let (own, identity) = ((&*self.setup.name.0, self.began), self.driver.identity());
         let moving = self.setup.profile.death_is_known();
         if self.roster.check_names(now, own, identity, moving) {
