@@ -167,6 +167,8 @@ tests:
       - { series: 'tidegate_requests_total{job="lb",instance="a",rule="api",route="a",code="4xx"}', values: "0+6000x180" }
       # Nodes that meet again.
       - { series: 'tidegate_gossip_dropped_total{job="lb",instance="a",reason="unknown_boot"}', values: "0+60x180" }
+      # A port scan.
+      - { series: 'tidegate_gossip_dropped_total{job="lb",instance="a",reason="too_short"}', values: "0x60 1000x120" }
       # Plaintext by choice.
       - { series: 'tidegate_gossip_authenticated{job="lb",instance="a"}', values: "0x180" }
       - { series: 'tidegate_gossip_sealing_key{job="lb",instance="a"}', values: "0x180" }

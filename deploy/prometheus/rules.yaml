@@ -72,7 +72,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $value | humanizePercentage }} of requests to {{ $labels.rule }} are failing"
-          description: "Backends or nodes are returning 5xx responses."
+          description: "Backends or nodes are returning 5xx responses or the equivalent gRPC statuses."
           runbook_url: docs/runbook.md#tidegaterequestsfail
       - alert: TidegateNoLocalPort
         expr: sum by (job, instance) (increase(tidegate_sessions_total{reason="no_local_port"}[5m])) > 0
@@ -199,9 +199,10 @@ groups:
           summary: "Two nodes are running with the same node ID"
           description: "A state directory was copied. Stop one node and restart it with an empty cluster.state_dir."
           runbook_url: docs/runbook.md#tidegateclonednode
-      # The excluded reasons occur briefly whenever a node joins.
+      # The excluded reasons occur briefly whenever a node joins. A node of another cluster that lists this one as a peer retries
+      # only once a minute, so the threshold is just below that rate. A short burst leaves the window before `for` has elapsed.
       - alert: TidegateGossipDropped
-        expr: sum by (job, instance, reason) (rate(tidegate_gossip_dropped_total{reason!~"own|replay|unaddressed|unknown_boot|unknown_sender|rate_limited"}[10m])) > 0.1
+        expr: sum by (job, instance, reason) (increase(tidegate_gossip_dropped_total{reason!~"own|replay|unaddressed|unknown_boot|unknown_sender|rate_limited"}[5m])) > 3
         for: 10m
         labels: { severity: warning }
         annotations:
