@@ -12,6 +12,7 @@
 //! The tests take turns even without `--test-threads 1`: they measure time, and some share ports.
 
 mod access_log;
+mod alerts;
 mod clients;
 mod cluster;
 mod coming_from;
@@ -29,6 +30,7 @@ mod image;
 mod kubernetes;
 mod limits;
 mod monitoring;
+mod namespace;
 mod netns;
 mod out_of_ports;
 mod overview;
@@ -38,6 +40,7 @@ mod pages;
 #[path = "../support/ports.rs"]
 mod ports;
 mod reload;
+mod sandbox;
 mod service;
 mod tls;
 mod top;

@@ -1,0 +1,163 @@
+//! Scenarios in which cluster members fail or are misconfigured.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::process::Command;
+use std::sync::LazyLock;
+
+use tempfile::TempDir;
+
+use super::replay::{Replay, Timeline};
+use super::wait_for;
+use crate::harness::host::Host;
+use crate::harness::node::{Node, SOON};
+use crate::harness::server::{directory, loopback};
+use crate::harness::{binary, run, until};
+
+pub(super) fn only_peer_dies() -> Replay {
+    let (a, mut b) = pair();
+    let timeline = Timeline::healthy(&[&a.node, &b.node]);
+    b.node.kill();
+    wait_for(&a.node, "tidegate_gossip_alone", &[], |alone| alone == 1.0);
+    timeline.hold(&[&a.node])
+}
+
+pub(super) fn one_node_gets_another_configuration() -> Replay {
+    let (a, mut b) = pair();
+    let timeline = Timeline::healthy(&[&a.node, &b.node]);
+    b.node.replace(&b.node.body().replace("respond: 200", "respond: 204"));
+    b.node.signal(libc::SIGHUP);
+    wait_for(&a.node, "tidegate_config_drift", &[], |drifted| drifted > 0.0);
+    timeline.hold(&[&a.node, &b.node])
+}
+
+pub(super) fn two_nodes_share_a_name() -> Replay {
+    let a = Member::start("a", &[], "");
+    let timeline = Timeline::healthy(&[&a.node]);
+    let mut namesake = Member::start("a", &[a.gossip], "");
+    namesake.node.name = "namesake".to_owned();
+    wait_for(&a.node, "tidegate_gossip_duplicates", &[], |duplicates| duplicates > 0.0);
+    timeline.hold(&[&a.node, &namesake.node])
+}
+
+pub(super) fn two_nodes_advertise_one_address() -> Replay {
+    let (a, b) = pair();
+    let timeline = Timeline::healthy(&[&a.node, &b.node]);
+    let rival = Member::launch("c", &[a.gossip], &format!(r#"advertise_addr: "{}""#, b.gossip));
+    wait_for(&b.node, "tidegate_gossip_duplicates", &[], |duplicates| duplicates > 0.0);
+    timeline.hold(&[&a.node, &b.node, &rival.node])
+}
+
+pub(super) fn state_is_copied_with_encrypted_gossip() -> Replay {
+    let (_keys, setting) = keys();
+    copy_state(&setting)
+}
+
+pub(super) fn state_is_copied_with_plaintext_gossip() -> Replay {
+    copy_state("")
+}
+
+fn copy_state(settings: &str) -> Replay {
+    let states = [directory(), directory()];
+    let [original, copy] = states.each_ref().map(|dir| dir.path());
+    let a = Member::start("a", &[], &format!("state_dir: {}, {settings}", original.display()));
+    let timeline = Timeline::healthy(&[&a.node]);
+    let copied = || fs::copy(original.join("state.json"), copy.join("state.json")).ok();
+    until("the state is saved", SOON, copied);
+    let b = Member::launch("b", &[a.gossip], &format!("state_dir: {}, {settings}", copy.display()));
+    wait_for(&a.node, "tidegate_gossip_clones", &[], |clones| clones > 0.0);
+    timeline.hold(&[&a.node, &b.node])
+}
+
+/// A node that has other peers backs off to one join attempt per minute, which is the replayed rate.
+pub(super) fn another_cluster_lists_this_node() -> Replay {
+    const DROPPED: &str = "tidegate_gossip_dropped_total";
+    let a = Member::start("a", &[], "");
+    let timeline = Timeline::healthy(&[&a.node]);
+    let seed = Member::start("x", &[], "label: other");
+    let foreign = Member::start("y", &[seed.gossip, a.gossip], "label: other");
+    until("the other cluster forms", SOON, || foreign.node.sees_alive(&["x", "y"]).then_some(()));
+    timeline.repeat(&[&a.node], || {
+        let before = a.node.metric(DROPPED, &[]).unwrap();
+        wait_for(&a.node, DROPPED, &[], |dropped| dropped > before);
+    })
+}
+
+pub(super) fn migration_to_keys_is_not_finished() -> Replay {
+    let (_keys, setting) = keys();
+    let mut node = Member::start("a", &[], &setting).node;
+    let timeline = Timeline::healthy(&[&node]);
+    node.kill();
+    let migrating = "accept_plaintext_until: 2999-01-01T00:00:00Z, keys_file:";
+    node.replace(&node.body().replace("keys_file:", migrating));
+    node.relaunch();
+    node.wait_ready();
+    timeline.hold(&[&node])
+}
+
+/// A failed write is retried at least once a minute.
+pub(super) fn state_directory_breaks() -> Replay {
+    const WRITES: &str = "tidegate_state_writes_total";
+    let parent = directory();
+    let state = parent.path().join("state");
+    let node = Member::start("a", &[], &format!("state_dir: {}", state.display())).node;
+    wait_for(&node, WRITES, &[r#"result="written""#], |writes| writes > 0.0);
+    let timeline = Timeline::healthy(&[&node]);
+    timeline.repeat(&[&node], || {
+        fs::rename(&state, parent.path().join("moved")).unwrap();
+        fs::write(&state, "not a directory").unwrap();
+        let admin = format!("http://{}", node.admin);
+        run(
+            Command::new(binary()).args(["ban", "203.0.113.7", "--for", "1h", "--admin", &admin]),
+            SOON,
+        );
+        wait_for(&node, WRITES, &[r#"result="failed""#], |writes| writes > 0.0);
+    })
+}
+
+struct Member {
+    node: Node,
+    gossip: SocketAddr,
+}
+
+impl Member {
+    /// Starts a node without waiting. `settings` are further entries of its `cluster` flow mapping.
+    fn launch(name: &str, peers: &[SocketAddr], settings: &str) -> Member {
+        // Listeners on different ports would count as configuration drift, so only the address varies.
+        static PORT: LazyLock<u16> = LazyLock::new(|| loopback().port());
+        let gossip = loopback();
+        let [high, low] = gossip.port().to_be_bytes();
+        let listen = SocketAddr::from(([127, 1, high, low], *PORT));
+        let peers: Vec<String> = peers.iter().map(ToString::to_string).collect();
+        let config = format!(
+            r#"workers: 1
+rules: [{{ name: web, listen: "{listen}", protocol: http, routes: [{{ respond: 200 }}] }}]
+cluster: {{ node_name: {name}, bind_addr: "{gossip}", peers: {peers:?}, {settings} }}
+"#
+        );
+        Member { node: Node::launch(Host::here(), name, &config), gossip }
+    }
+
+    fn start(name: &str, peers: &[SocketAddr], settings: &str) -> Member {
+        let member = Member::launch(name, peers, settings);
+        member.node.wait_ready();
+        member
+    }
+}
+
+/// Starts a cluster of the nodes `a` and `b`.
+fn pair() -> (Member, Member) {
+    let a = Member::start("a", &[], "");
+    let b = Member::start("b", &[a.gossip], "");
+    let joined = || [&a, &b].iter().all(|member| member.node.sees_alive(&["a", "b"])).then_some(());
+    until("the cluster forms", SOON, joined);
+    (a, b)
+}
+
+/// Generates a key file, and returns its directory and the setting that names it.
+fn keys() -> (TempDir, String) {
+    let dir = directory();
+    let file = dir.path().join("cluster.keys");
+    tidegate::node::keys::generate(&file).unwrap();
+    (dir, format!("keys_file: {}", file.display()))
+}

@@ -1,0 +1,110 @@
+//! Triggers every alert in deploy/prometheus/rules.yaml from a real failure.
+//!
+//! Each scenario starts real nodes, scrapes them while they are healthy, breaks something and scrapes
+//! them again. promtool then evaluates the rules over those scrapes in simulated time.
+
+mod board;
+mod certificates;
+mod cluster;
+mod node;
+mod replay;
+mod traffic;
+
+use std::collections::BTreeSet;
+
+use crate::harness::host::Host;
+use crate::harness::node::{Node, SOON};
+use crate::harness::{Need, turn, until};
+
+const PROMTOOL: Need = Need::Tool("promtool", "prometheus");
+const CURL: Need = Need::Tool("curl", "curl");
+const IP: Need = Need::Tool("ip", "iproute2");
+
+/// Defines a test for each `module::scenario [requirements] => [alerts that must fire]`. An alert may
+/// carry label matchers.
+macro_rules! scenarios {
+    ($($module:ident::$scenario:ident [$($need:expr),*] => [$($alert:literal),+ $(,)?];)+) => {
+        const COVERED: &[&str] = &[$($($alert),+),+];
+
+        $(
+            #[test]
+            #[ignore = "needs promtool: run with cargo test --test e2e -- --ignored"]
+            fn $scenario() {
+                let Some(_turn) = turn(&[PROMTOOL, $($need),*]) else { return };
+                $module::$scenario().assert_fires(&[$($alert),+]);
+            }
+        )+
+    };
+}
+
+scenarios! {
+    traffic::all_backends_stop [] => [
+        r#"TidegateNoBackend{rule="tcp"}"#,
+        r#"TidegateNoBackend{rule="http"}"#,
+        r#"TidegateNoBackend{rule="http/default"}"#,
+        r#"TidegateNoBackend{rule="routed/app"}"#,
+        r#"TidegateBackendDown{rule="tcp"}"#,
+        r#"TidegateSessionsFail{rule="tcp"}"#,
+        r#"TidegateRequestsFail{rule="http"}"#,
+    ];
+    traffic::backend_returns_errors [] => [
+        r#"TidegateRequestsFail{rule="http"}"#,
+        r#"TidegateCircuitOpen{rule="http"}"#,
+    ];
+    traffic::grpc_calls_fail [CURL] => [r#"TidegateRequestsFail{rule="grpc"}"#];
+    traffic::backend_restarts_in_a_loop [] => [r#"TidegateBackendFlaps{rule="tcp"}"#];
+    traffic::tcp_rule_runs_out_of_ports [Need::Root, IP] => ["TidegateNoLocalPort"];
+    traffic::clients_overflow_the_limit_table [] => [r#"TidegateLimitTableFull{rule="http/app"}"#];
+
+    node::only_node_dies [] => [r#"TidegateNoNode{job="tidegate"}"#];
+    node::silent_clients_fill_the_handshake_slots [] => [r#"TidegateAcceptPauses{cause="max_handshakes"}"#];
+    node::configuration_becomes_invalid [] => ["TidegateConfigRefused"];
+    node::access_log_disk_is_full [] => ["TidegateAccessLogDropped"];
+
+    certificates::certificate_is_not_renewed [] => [r#"TidegateCertificateExpires{kind="certificate"}"#];
+    certificates::certificate_and_ca_have_expired [] => [
+        r#"TidegateCertificateEnds{kind="certificate"}"#,
+        r#"TidegateCertificateEnds{kind="authority"}"#,
+    ];
+    certificates::crl_and_ocsp_response_are_stale [] => [
+        r#"TidegateRevocationsOverdue{kind="revocation_list"}"#,
+        r#"TidegateRevocationsOverdue{kind="ocsp_response"}"#,
+    ];
+    certificates::new_key_does_not_match [] => ["TidegateCertificatesRefused"];
+
+    cluster::only_peer_dies [] => ["TidegateNodeFailed", "TidegateNodeAlone"];
+    cluster::one_node_gets_another_configuration [] => ["TidegateConfigDrift"];
+    cluster::two_nodes_share_a_name [] => ["TidegateDuplicateNode"];
+    cluster::two_nodes_advertise_one_address [] => ["TidegateDuplicateNode"];
+    cluster::state_is_copied_with_encrypted_gossip [] => ["TidegateClonedNode"];
+    cluster::state_is_copied_with_plaintext_gossip [] => ["TidegateClonedNode"];
+    cluster::another_cluster_lists_this_node [] => [r#"TidegateGossipDropped{reason="bad_label"}"#];
+    cluster::migration_to_keys_is_not_finished [] => ["TidegateGossipPlaintext"];
+    cluster::state_directory_breaks [] => ["TidegateStateNotWritten"];
+}
+
+#[test]
+fn every_alert_has_a_scenario() {
+    let covered: BTreeSet<&str> = COVERED.iter().map(|alert| replay::split(alert).0).collect();
+    let shipped = replay::shipped_alerts();
+    assert_eq!(covered, shipped.keys().map(String::as_str).collect());
+}
+
+/// Starts a node with a single worker and waits until it is ready.
+fn start(name: &str, config: &str) -> Node {
+    Node::start(Host::here(), name, &format!("workers: 1\n{config}"))
+}
+
+/// Waits until the sum of the matching series satisfies `reached`.
+#[track_caller]
+fn wait_for(node: &Node, metric: &str, labels: &[&str], reached: impl Fn(f64) -> bool) {
+    let what = format!("{metric}{labels:?} of {} reaches the expected value", node.name);
+    until(&what, 3 * SOON, || {
+        // Rendering the metrics is too expensive for a tight loop over several seconds.
+        let value = node.metric(metric, labels).filter(|value| reached(*value));
+        value.or_else(|| {
+            std::thread::sleep(std::time::Duration::from_millis(40));
+            None
+        })
+    });
+}

@@ -1,0 +1,56 @@
+//! Scenarios in which a single node fails or runs out of a resource.
+
+use std::net::{SocketAddr, TcpListener, TcpStream};
+
+use super::replay::{Replay, Timeline};
+use super::{start, wait_for};
+use crate::harness::node::{Node, get};
+use crate::harness::server::loopback;
+
+const PAUSES: &str = "tidegate_accept_pauses_total";
+
+pub(super) fn only_node_dies() -> Replay {
+    let (mut node, _) = start_responder("");
+    let timeline = Timeline::healthy(&[&node]);
+    node.kill();
+    assert_eq!(node.get("/metrics"), None);
+    timeline.hold(&[])
+}
+
+pub(super) fn silent_clients_fill_the_handshake_slots() -> Replay {
+    let (listen, backend) = (loopback(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let at = backend.local_addr().unwrap();
+    let config = format!(
+        r#"tcp: {{ max_handshakes: 2 }}
+rules: [{{ listen: "{listen}", backends: ["{at}"], tls: {{ mode: passthrough }} }}]"#
+    );
+    let node = start("n", &config);
+    Timeline::healthy(&[&node]).repeat(&[&node], || {
+        let _clients: Vec<_> = (0..4).map(|_| TcpStream::connect(listen).unwrap()).collect();
+        wait_for(&node, PAUSES, &[], |pauses| pauses > 0.0);
+    })
+}
+
+pub(super) fn configuration_becomes_invalid() -> Replay {
+    let (mut node, _) = start_responder("");
+    let timeline = Timeline::healthy(&[&node]);
+    node.replace("rules: nonsense");
+    node.signal(libc::SIGHUP);
+    wait_for(&node, "tidegate_config_ok", &[], |ok| ok == 0.0);
+    timeline.hold(&[&node])
+}
+
+pub(super) fn access_log_disk_is_full() -> Replay {
+    let (node, listen) = start_responder("access_log: { output: /dev/full }");
+    Timeline::healthy(&[&node]).repeat(&[&node], || {
+        get(listen, "/").unwrap();
+        wait_for(&node, "tidegate_access_log_dropped_total", &[], |dropped| dropped > 0.0);
+    })
+}
+
+/// Starts a node that responds to every request itself.
+fn start_responder(settings: &str) -> (Node, SocketAddr) {
+    let listen = loopback();
+    let rule = format!(r#"{{ listen: "{listen}", protocol: http, routes: [{{ respond: 200 }}] }}"#);
+    (start("n", &format!("{settings}\nrules: [{rule}]")), listen)
+}

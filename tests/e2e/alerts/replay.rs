@@ -1,0 +1,174 @@
+//! Records scrapes of real nodes and replays them through `promtool test rules`, one per simulated
+//! minute.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use serde_json::{Value, json};
+
+use crate::harness::node::{Node, SOON};
+use crate::harness::{repository, run, until};
+
+/// Evaluations before the failure. No alert may be pending or firing at the last one.
+const HEALTHY_EVALUATIONS: usize = 5;
+/// Evaluations in addition to an alert's `for`, in which its rate window fills.
+const MARGIN: usize = 6;
+
+/// Sample values by series, including the `job` and `instance` labels that Prometheus would add.
+pub(super) type Scrape = BTreeMap<String, f64>;
+
+/// The scrapes of a scenario so far.
+pub(super) struct Timeline {
+    healthy: Scrape,
+    failing: Vec<Scrape>,
+}
+
+/// A complete scenario. After its last scrape, gauges keep their values and counters keep growing at
+/// the rate of the last minute.
+pub(super) struct Replay(Timeline);
+
+impl Timeline {
+    /// Records the state before the failure.
+    pub(super) fn healthy(nodes: &[&Node]) -> Timeline {
+        Timeline { healthy: scrape(nodes), failing: Vec::new() }
+    }
+
+    /// Records one minute. The series of a node that is left out become stale.
+    pub(super) fn record(&mut self, nodes: &[&Node]) {
+        self.failing.push(scrape(nodes));
+    }
+
+    /// Ends with the current state, which then lasts.
+    pub(super) fn hold(self, nodes: &[&Node]) -> Replay {
+        self.repeat(nodes, || {})
+    }
+
+    /// Ends with the events of `minute`, which then recur every minute.
+    pub(super) fn repeat(mut self, nodes: &[&Node], minute: impl FnOnce()) -> Replay {
+        self.record(nodes);
+        minute();
+        self.record(nodes);
+        Replay(self)
+    }
+}
+
+impl Replay {
+    /// Asserts that no alert is active before the failure, and that all of `alerts` fire after it.
+    pub(super) fn assert_fires(&self, alerts: &[&str]) {
+        let shipped = shipped_alerts();
+        let longest = alerts.iter().map(|alert| shipped[split(alert).0]).max().unwrap();
+        let longest = (longest.as_secs() / 60) as usize;
+        // Evaluating every minute would be slow for alerts that wait for hours.
+        let interval = (longest / 6).clamp(1, 60);
+        let healthy = HEALTHY_EVALUATIONS * interval;
+        let failing =
+            (self.0.failing.len() + longest).next_multiple_of(interval) + MARGIN * interval;
+
+        let quiet = json!({ "expr": "ALERTS", "eval_time": format!("{}m", healthy - interval) });
+        let firing = alerts.iter().map(|alert| {
+            let (name, matchers) = split(alert);
+            json!({
+                "expr": format!(r#"group(ALERTS{{alertname="{name}",alertstate="firing",{matchers}}})"#),
+                "eval_time": format!("{}m", healthy + failing),
+                "exp_samples": [{ "labels": "{}", "value": 1 }],
+            })
+        });
+        promtool(&json!({
+            "rule_files": [rules_file()],
+            "evaluation_interval": format!("{interval}m"),
+            "group_eval_order": ["tidegate", "tidegate-alerts"],
+            "tests": [{
+                "interval": "1m",
+                "input_series": self.input_series(healthy, failing),
+                "promql_expr_test": firing.chain([quiet]).collect::<Vec<_>>(),
+            }],
+        }));
+    }
+
+    fn input_series(&self, healthy_minutes: usize, failing_minutes: usize) -> Vec<Value> {
+        let Timeline { healthy, failing } = &self.0;
+        let scrapes: Vec<&Scrape> =
+            std::iter::repeat_n(healthy, healthy_minutes).chain(failing).collect();
+        let rules = fs::read_to_string(rules_file()).unwrap();
+        let mut all: BTreeSet<&String> =
+            failing.iter().chain([healthy]).flat_map(Scrape::keys).collect();
+        all.retain(|series| rules.contains(split(series).0));
+        // promtool's clock starts at the Unix epoch.
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs_f64().floor();
+        let input = |series: &String| {
+            let name = split(series).0;
+            let offset = if name.ends_with("_timestamp_seconds") { now } else { 0.0 };
+            let samples: Vec<Option<f64>> =
+                scrapes.iter().map(|scrape| Some(scrape.get(series)? - offset)).collect();
+            let values = notation(&samples, name.ends_with("_total"), failing_minutes);
+            json!({ "series": series, "values": values })
+        };
+        all.into_iter().map(input).collect()
+    }
+}
+
+/// Writes `samples` in promtool's series notation, and continues them for `minutes`.
+fn notation(samples: &[Option<f64>], is_counter: bool, minutes: usize) -> String {
+    let mut words = Vec::new();
+    let mut previous = None;
+    for sample in samples {
+        words.push(match (previous, sample) {
+            (_, Some(value)) => value.to_string(),
+            (Some(_), None) => "stale".to_owned(),
+            (None, None) => "_".to_owned(),
+        });
+        previous = *sample;
+    }
+    if let [.., before, Some(last)] = *samples {
+        let step = if is_counter { last - before.unwrap_or(0.0) } else { 0.0 };
+        words.push(format!("{}+{step}x{minutes}", last + step));
+    }
+    words.join(" ")
+}
+
+/// Fetches `/metrics` from each node.
+pub(super) fn scrape(nodes: &[&Node]) -> Scrape {
+    let mut samples = Scrape::new();
+    for node in nodes {
+        let fetch = || node.get("/metrics").filter(|(status, _)| *status == 200);
+        let ((_, text), _) = until("the node serves its metrics", SOON, fetch);
+        for line in text.lines().filter(|line| !line.starts_with('#')) {
+            let (series, value) = line.rsplit_once(' ').unwrap();
+            let ((name, labels), instance) = (split(series), &node.name);
+            let series = format!(r#"{name}{{job="tidegate",instance="{instance}",{labels}}}"#);
+            samples.insert(series, value.parse().unwrap());
+        }
+    }
+    samples
+}
+
+/// Runs a promtool unit test file, given as JSON.
+pub(super) fn promtool(tests: &Value) {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, serde_yaml::to_string(tests).unwrap()).unwrap();
+    run(Command::new("promtool").args(["test", "rules"]).arg(file.path()), 6 * SOON);
+}
+
+/// Splits `name{labels}` into its two parts.
+pub(super) fn split(series: &str) -> (&str, &str) {
+    series.strip_suffix('}').and_then(|series| series.split_once('{')).unwrap_or((series, ""))
+}
+
+/// The `for` duration of every shipped alert, by name.
+pub(super) fn shipped_alerts() -> BTreeMap<String, Duration> {
+    let file: Value = serde_yaml::from_str(&fs::read_to_string(rules_file()).unwrap()).unwrap();
+    let groups = file["groups"].as_array().unwrap();
+    let rules = groups.iter().flat_map(|group| group["rules"].as_array().unwrap());
+    let alert = |rule: &Value| {
+        let wait = humantime::parse_duration(rule["for"].as_str().unwrap_or("0s")).unwrap();
+        Some((rule["alert"].as_str()?.to_owned(), wait))
+    };
+    rules.filter_map(alert).collect()
+}
+
+fn rules_file() -> PathBuf {
+    repository().join("deploy/prometheus/rules.yaml")
+}

@@ -1,0 +1,95 @@
+//! A node under a service manager, without booting one: the restrictions of the shipped systemd unit,
+//! the journal socket and the notification protocol. `service.rs` covers a real systemd.
+
+mod notify;
+mod restrictions;
+mod unit;
+
+use std::fs;
+use std::io::{BufRead as _, BufReader};
+use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::process::{Child, Command, Stdio};
+
+use tempfile::TempDir;
+
+use crate::harness::node::{SOON, get};
+use crate::harness::server::{directory, loopback};
+use crate::harness::{Need, binary, run, signal, try_run, turn, until};
+use crate::namespace::isolated;
+
+const IP: Need = Need::Tool("ip", "iproute2");
+
+/// A child process that is killed on drop.
+struct Process(Child);
+
+impl Process {
+    fn spawn(command: &mut Command) -> Process {
+        Process(command.stdin(Stdio::null()).spawn().unwrap())
+    }
+
+    /// Sends SIGTERM and waits for a successful exit.
+    fn stop(&mut self) {
+        signal(self.0.id(), libc::SIGTERM);
+        let (status, _) = until("the node exits", SOON, || self.0.try_wait().unwrap());
+        assert!(status.success(), "{status}");
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Returns the command for a node that responds to every request itself, and the node's address.
+fn responder(dir: &TempDir, settings: &str) -> (Command, SocketAddr) {
+    let (listen, admin, file) = (loopback(), loopback(), dir.path().join("lb.yaml"));
+    let config = format!(
+        r#"workers: 1
+admin: {{ listen: "{admin}" }}
+rules: [{{ listen: "{listen}", protocol: http, routes: [{{ respond: 200 }}] }}]
+{settings}"#
+    );
+    fs::write(&file, config).unwrap();
+    let mut command = Command::new(binary());
+    command.env_clear().arg("run").arg(file).stderr(Stdio::null());
+    (command, listen)
+}
+
+/// The journal is a socket, which cannot be opened through `/dev/stdout`.
+#[test]
+#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+fn access_log_reaches_the_journal_through_a_device_path() {
+    let Some(_turn) = turn(&[]) else { return };
+    for path in ["/dev/stdout", "/dev/stderr", "/proc/self/fd/1", "/dev/fd/2"] {
+        let dir = directory();
+        let (mut command, listen) = responder(&dir, &format!("access_log: {{ output: {path} }}"));
+        let (journal, output) = UnixStream::pair().unwrap();
+        match path.ends_with("out") || path.ends_with('1') {
+            true => command.stdout(OwnedFd::from(output)),
+            false => command.stderr(OwnedFd::from(output)),
+        };
+        let _node = Process::spawn(&mut command);
+        until(&format!("the node starts with {path}"), SOON, || get(listen, "/logged"));
+        journal.set_read_timeout(Some(SOON)).unwrap();
+        let mut lines = BufReader::new(journal).lines().map_while(Result::ok);
+        assert!(lines.any(|line| line.contains("/logged")), "{path}");
+    }
+}
+
+#[test]
+#[ignore = "mounts a file system: run with cargo test --test e2e -- --ignored"]
+fn access_log_in_a_read_only_directory_names_the_unit_setting() {
+    let Some(_turn) = turn(&[Need::Root, IP]) else { return };
+    let (dir, logs) = (directory(), directory());
+    let output = isolated(|| {
+        run(Command::new("mount").args(["-t", "tmpfs", "-o", "ro", "none"]).arg(logs.path()), SOON);
+        let setting = format!("access_log: {{ output: {}/access.log }}", logs.path().display());
+        try_run(&mut responder(&dir, &setting).0, SOON).unwrap()
+    });
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && error.contains("ReadWritePaths="), "{error}");
+}

@@ -1,0 +1,139 @@
+//! Traces the unit's commands through a node's life, and checks every system call against the unit's
+//! restrictions. Unlike running under those restrictions, this also finds denied calls whose failure
+//! the node would hide.
+
+use std::fs;
+use std::os::unix::net::UnixDatagram;
+use std::path::Path;
+use std::process::Command;
+
+use super::unit::Unit;
+use super::{IP, Process};
+use crate::harness::backend::Backend;
+use crate::harness::certs::Certs;
+use crate::harness::host::Host;
+use crate::harness::node::{SOON, get, view};
+use crate::harness::server::directory;
+use crate::harness::{Need, binary, run, turn, until};
+use crate::namespace::isolated;
+
+/// The user `user` with the password `secret`.
+const HTPASSWD: &str = "user:$apr1$sandbox$h5BxWcuZ0V/.k4pgM1ohc0\n";
+/// The default admin address, which `ExecReload=` relies on. Each test has a private network.
+const ADMIN: ([u8; 4], u16) = ([127, 0, 0, 1], 9900);
+
+#[test]
+#[ignore = "needs root, strace and systemd-analyze: run with cargo test --test e2e -- --ignored"]
+fn node_does_nothing_that_the_unit_denies() {
+    let tools = [("strace", "strace"), ("systemd-analyze", "systemd"), ("curl", "curl")];
+    let tools = tools.map(|(tool, package)| Need::Tool(tool, package));
+    let Some(_turn) = turn(&[&tools[..], &[Need::Root, IP]].concat()) else { return };
+    let (root, certs) = (directory(), Certs::make());
+    let unit = Unit::read(root.path());
+    assert_eq!(unit.commands(), ["ExecStart", "ExecReload"], "trace every command of the unit");
+    let trace = isolated(|| trace_commands(&unit, root.path(), &certs));
+    for expected in
+        ["splice(", "setpriority(", "last-good.json", "state.json", "htons(53)", "READY=1"]
+    {
+        assert!(trace.contains(expected), "the workload did not cause {expected}");
+    }
+    let violations = unit.violations(&trace);
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
+}
+
+fn trace_commands(unit: &Unit, root: &Path, certs: &Certs) -> String {
+    // The host has IPv4 connectivity only, but the backend's name also has an IPv6 address.
+    run(Command::new("ip").args(["address", "add", "10.0.0.1/32", "dev", "lo"]), SOON);
+    replace_file(root, "/etc/hosts", "10.0.0.1 app.test\nfd00::1 app.test\n");
+    replace_file(
+        root,
+        "/etc/resolv.conf",
+        "nameserver 127.0.0.1\nnameserver fe80::1%lo\noptions timeout:1 attempts:1\n",
+    );
+    let _backend = Backend::start(Host::here(), ([10, 0, 0, 1], 8081).into(), "b", &["--http"]);
+    let config = write_config(unit, root, certs);
+    let notify = root.join("notify");
+    let _manager = UnixDatagram::bind(&notify).unwrap();
+
+    let traced = |key: &str| {
+        let mut command = Command::new("strace");
+        // With -D, the traced program is the direct child.
+        command
+            .args(["-D", "-f", "-o"])
+            .arg(root.join(key))
+            .arg(binary())
+            .args(unit.arguments(key));
+        command.env_clear().env("PATH", std::env::var_os("PATH").unwrap());
+        command.env("NOTIFY_SOCKET", &notify).env("WATCHDOG_USEC", "3000000").current_dir("/");
+        command
+    };
+    let log = fs::File::create(root.join("log")).unwrap();
+    let mut node = Process::spawn(traced("ExecStart").stderr(log));
+    until("the node is ready", SOON, || {
+        get(ADMIN.into(), "/readyz").filter(|(status, _)| *status == 200)
+    });
+
+    let backends = view(&Host::here(), ADMIN.into(), "backends");
+    let backends = backends["backends"].as_array().unwrap().iter();
+    let resolved: Vec<_> =
+        backends.filter(|one| one["rule"] == "tcp").map(|one| &one["address"]).collect();
+    assert_eq!(resolved, ["10.0.0.1:8081"]);
+    for url in ["http://127.0.0.1/bytes/4000000", "https://127.0.0.1/bytes/10000"] {
+        let mut curl = Command::new("curl");
+        curl.args(["--silent", "--fail", "--insecure", "--compressed", "--noproxy", "*"]);
+        run(curl.args(["--user", "user:secret", "--output", "/dev/null", url]), SOON);
+    }
+    for path in ["/metrics", "/api/v1/status", "/api/v1/members", "/api/v1/events"] {
+        assert_eq!(get(ADMIN.into(), path).unwrap().0, 200, "{path}");
+    }
+    fs::write(root.join("etc/tidegate/lb.yaml"), config.replace("0.0.0.0:80", "0.0.0.0:81"))
+        .unwrap();
+    run(&mut traced("ExecReload"), SOON);
+    node.stop();
+
+    let exit = [&node.0.id().to_string(), "+++", "exited", "with", "0", "+++"];
+    let (trace, _) = until("strace has written the exit", SOON, || {
+        let trace = fs::read_to_string(root.join("ExecStart")).unwrap();
+        trace.lines().any(|line| line.split_whitespace().eq(exit)).then_some(trace)
+    });
+    trace + &fs::read_to_string(root.join("ExecReload")).unwrap()
+}
+
+/// Writes a configuration that uses every feature with its own threads, files or system calls.
+fn write_config(unit: &Unit, root: &Path, certs: &Certs) -> String {
+    let etc = root.join("etc/tidegate");
+    fs::create_dir_all(&etc).unwrap();
+    let [state, logs] = unit.writable().map(|dir| fs::create_dir_all(&dir).map(|()| dir).unwrap());
+    fs::write(etc.join("htpasswd"), HTPASSWD).unwrap();
+    tidegate::node::keys::generate(&etc.join("cluster.keys")).unwrap();
+    let certificate = certs.pair("server");
+    let config = format!(
+        r#"workers: 1
+access_log: {{ output: {logs}/access.log }}
+rules:
+  - {{ name: tcp, listen: "0.0.0.0:80", backends: ["app.test:8081"] }}
+  - name: https
+    listen: "0.0.0.0:443"
+    protocol: http
+    tls: {{ {certificate} }}
+    auth: {{ basic: htpasswd }}
+    compression: true
+    rate_limit: {{ requests_per_second: 100 }}
+    backends: ["app.test:8081"]
+cluster:
+  bind_addr: "0.0.0.0:9090"
+  peers: ["unknown.test:9090"]
+  keys_file: cluster.keys
+  state_dir: {state}
+"#
+    );
+    fs::write(etc.join("lb.yaml"), &config).unwrap();
+    config
+}
+
+/// Replaces a system file within the current mount namespace.
+fn replace_file(root: &Path, target: &str, content: &str) {
+    let source = root.join(Path::new(target).file_name().unwrap());
+    fs::write(&source, content).unwrap();
+    run(Command::new("mount").arg("--bind").arg(source).arg(target), SOON);
+}

@@ -1,0 +1,135 @@
+//! The restrictions of deploy/system/tidegate.service, as checks on strace output.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use crate::harness::node::SOON;
+use crate::harness::{repository, run};
+
+/// The device nodes that remain with `PrivateDevices=`.
+const DEVICES: [&str; 6] =
+    ["/dev/null", "/dev/zero", "/dev/full", "/dev/random", "/dev/urandom", "/dev/tty"];
+/// The directories that `ProtectHome=` hides.
+const HOMES: [&str; 3] = ["/home", "/root", "/run/user"];
+/// Prefixes of the system calls that modify the file system at a path.
+const MODIFYING: [&str; 8] =
+    ["mkdir", "rmdir", "rename", "unlink", "link", "symlink", "chmod", "mknod"];
+
+/// The unit file, with tidegate's directories relocated below a temporary root.
+pub(super) struct Unit {
+    text: String,
+    root: String,
+    system_calls: BTreeSet<String>,
+}
+
+impl Unit {
+    pub(super) fn read(root: &Path) -> Unit {
+        let text = fs::read_to_string(repository().join("deploy/system/tidegate.service")).unwrap();
+        let mut unit =
+            Unit { text, root: root.display().to_string(), system_calls: BTreeSet::new() };
+        let mut allowed = BTreeSet::new();
+        for filter in unit.values("SystemCallFilter") {
+            let calls =
+                filter.trim_start_matches('~').split_whitespace().flat_map(expand).collect();
+            allowed = if filter.starts_with('~') { &allowed - &calls } else { &allowed | &calls };
+        }
+        assert!(allowed.contains("accept4") && !allowed.contains("chroot"), "{allowed:?}");
+        unit.system_calls = allowed;
+        unit
+    }
+
+    /// The arguments that an `Exec…=` setting passes to tidegate.
+    pub(super) fn arguments(&self, key: &str) -> Vec<String> {
+        let command = self.values(key).next().unwrap().strip_prefix("tidegate ").unwrap();
+        let relocate = |word: &str| match word.starts_with('/') {
+            true => format!("{}{word}", self.root),
+            false => word.to_owned(),
+        };
+        command.split_whitespace().map(relocate).collect()
+    }
+
+    /// The names of the unit's `Exec…=` settings.
+    pub(super) fn commands(&self) -> Vec<&str> {
+        let keys = self.text.lines().filter_map(|line| Some(line.split_once('=')?.0));
+        keys.filter(|key| key.starts_with("Exec")).collect()
+    }
+
+    /// The only directories that are writable with `ProtectSystem=strict`.
+    pub(super) fn writable(&self) -> [String; 2] {
+        [("lib", "StateDirectory"), ("log", "LogsDirectory")].map(|(dir, key)| {
+            format!("{}/var/{dir}/{}", self.root, self.values(key).next().unwrap())
+        })
+    }
+
+    /// The lines of `strace -f` output that the unit would deny, each with the setting responsible.
+    pub(super) fn violations(&self, trace: &str) -> Vec<String> {
+        let violation = |line: &str| {
+            let (call, arguments) = line.split_once(' ')?.1.trim_start().split_once('(')?;
+            // Signals, exits and the second halves of interrupted lines are not calls.
+            if call.contains(' ') {
+                return None;
+            }
+            Some(format!("{}: {line}", self.denied_by(call, arguments)?))
+        };
+        trace.lines().filter_map(violation).collect()
+    }
+
+    fn denied_by(&self, call: &str, arguments: &str) -> Option<&'static str> {
+        let has = |flag: &str| arguments.contains(flag);
+        let paths = || arguments.split('"').skip(1).step_by(2).map(Path::new);
+        let opens = call.starts_with("open");
+        let writes = MODIFYING.iter().any(|prefix| call.starts_with(prefix))
+            || opens && (has("O_WRONLY") || has("O_RDWR") || has("O_CREAT"));
+        let is_writable = |path: &Path| self.writable().iter().any(|dir| path.starts_with(dir));
+        let is_home = |path: &Path| {
+            !path.starts_with(&self.root) && HOMES.iter().any(|home| path.starts_with(home))
+        };
+        let is_hidden_device = |path: &Path| {
+            path.starts_with("/dev") && !DEVICES.iter().any(|dev| path == Path::new(dev))
+        };
+        let is_other_process = |path: &Path| {
+            let entry =
+                path.strip_prefix("/proc").ok().and_then(|rest| rest.iter().next()?.to_str());
+            entry.is_some_and(|name| name.parse::<u32>().is_ok())
+        };
+        let mut families = self.values("RestrictAddressFamilies").flat_map(str::split_whitespace);
+        [
+            ("SystemCallFilter", !self.system_calls.contains(call)),
+            (
+                "RestrictAddressFamilies",
+                call == "socket"
+                    && !families.any(|family| arguments.starts_with(&format!("{family},"))),
+            ),
+            (
+                "MemoryDenyWriteExecute",
+                has("PROT_EXEC")
+                    && (call.ends_with("mprotect") || call == "mmap" && has("PROT_WRITE")),
+            ),
+            ("RestrictNamespaces", call == "setns" || has("CLONE_NEW")),
+            ("RestrictRealtime", has("SCHED_FIFO") || has("SCHED_RR") || has("SCHED_DEADLINE")),
+            ("LockPersonality", call == "personality"),
+            ("ProtectSystem", writes && !paths().all(is_writable)),
+            ("ProtectHome", opens && paths().any(is_home)),
+            ("PrivateDevices", opens && paths().any(is_hidden_device)),
+            ("ProtectProc", opens && paths().any(is_other_process)),
+        ]
+        .into_iter()
+        .find_map(|(setting, denied)| denied.then_some(setting))
+    }
+
+    fn values<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {
+        self.text.lines().filter_map(move |line| line.strip_prefix(key)?.strip_prefix('='))
+    }
+}
+
+/// Resolves a system call name or a group such as `@system-service`.
+fn expand(name: &str) -> Vec<String> {
+    if !name.starts_with('@') {
+        return vec![name.to_owned()];
+    }
+    let listing = run(Command::new("systemd-analyze").args(["syscall-filter", name]), SOON);
+    let members = listing.lines().skip(1).map(str::trim);
+    members.filter(|line| !line.is_empty() && !line.starts_with('#')).flat_map(expand).collect()
+}
