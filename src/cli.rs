@@ -1,6 +1,7 @@
 //! The commands and their arguments. Exit codes: 0, 1 for a configuration or start-up fault and for a node that
 //! does not answer or is not ready, 2 for wrong usage.
 
+mod all_nodes;
 mod backends;
 mod bench;
 mod configuration;
@@ -30,6 +31,7 @@ use tidegate::admin::commands::CommandKind;
 use tidegate::admin::tables;
 use tidegate::node;
 
+use all_nodes::NodeScopeArgs;
 use backends::BackendsArgs;
 use configuration::{CheckArgs, ConfigArgs, FileArgs, RunArgs};
 use connections::ConnectionsArgs;
@@ -91,10 +93,11 @@ enum Command {
     Members(ViewArgs),
     /// Backends, their health and who voted how
     Backends(BackendsArgs),
-    /// Rate limits and what they admitted and refused; with `--clients`, whom
+    /// Show rate limits on one node, or with `--all-nodes` on every node. With `--clients`, show the
+    /// limited clients of the whole cluster
     Limits(LimitsArgs),
-    /// Rules and their traffic
-    Rules(ViewArgs),
+    /// Show rules and their traffic on one node, or with `--all-nodes` on every node
+    Rules(NodeScopeArgs),
     /// Live connections of all nodes: who is connected to what, since when, how much moved; and ending
     /// them
     Connections(ConnectionsArgs),
@@ -186,7 +189,9 @@ pub(crate) fn main() -> ExitCode {
         Command::Members(args) => view(&args, "/api/v1/members", tables::members),
         Command::Backends(args) => backends::backends(&args),
         Command::Limits(args) => limits::limits(&args),
-        Command::Rules(args) => view(&args, "/api/v1/rules", tables::rules),
+        Command::Rules(args) => {
+            all_nodes::show(&args, "/api/v1/rules", tables::rules, tables::rules_of_all_nodes)
+        }
         Command::Status(args) => view(&args, "/api/v1/status", |status, _| tables::status(status)),
         Command::Connections(args) => connections::run(&args),
         Command::Events(args) => events::events(&args),
@@ -333,6 +338,7 @@ mod tests {
             "tidegate members --format yaml",
             "tidegate members --admin ftp://node1",
             "tidegate limits --rule web",
+            "tidegate limits --clients --local --all-nodes",
             "tidegate limits --clients --top -1",
             "tidegate config",
             "tidegate config show --file a.yaml --admin http://127.0.0.1:1",

@@ -82,6 +82,15 @@ fn a_view_is_a_table_or_the_very_json_of_the_node() {
 }
 
 #[test]
+fn a_node_of_the_first_release_is_labeled_and_cannot_show_all_nodes() {
+    let (address, _heard) = node("200 OK", r#"{"rules":[]}"#.to_owned());
+    assert!(text(&run("rules", address).stdout).starts_with("this node only; use --all-nodes"));
+    let all = run("rules --all-nodes", address);
+    assert_eq!(all.status.code(), Some(1));
+    assert!(text(&all.stderr).contains("runs an older version"), "{}", text(&all.stderr));
+}
+
+#[test]
 fn limited_clients_are_asked_for_as_the_options_say() {
     let clients = r#"{"clients":[{"limit":"web","counts":"requests","by":"address","client":"203.0.113.7","refused_10s":3,"refused_5m":9,"allowed":5.0,"nodes":{"n2":9}}]}"#;
     let (address, heard) = node("200 OK", clients.to_owned());

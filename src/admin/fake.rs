@@ -107,6 +107,7 @@ impl FakeNode {
                 ],
             },
             rules: Rules {
+                node: "n1".into(),
                 rules: vec![Rule {
                     name: "web".into(),
                     listen: vec!["0.0.0.0:8080".into(), "[::]:8080".into()],
@@ -128,12 +129,14 @@ impl FakeNode {
                 backends: vec![backend("10.0.0.7", "up", 7, 0), backend("10.0.0.8", "down", 0, 4)],
             },
             limits: Limits {
+                node: "n1".into(),
                 limits: vec![Limit {
                     rule: "web".into(),
                     counts: "connections".into(),
                     scope: "cluster".into(),
                     algorithm: "token_bucket".into(),
                     rate: 300.0,
+                    rate_text: "300 per second".into(),
                     burst: 600.0,
                     admitted: 1_100,
                     refused: 100,

@@ -62,6 +62,32 @@ pub fn rate(value: f64) -> String {
     }
 }
 
+/// A rate limit: `written` ("10 per day") if the node sent it. Older nodes send only `per_second`,
+/// which is shown in the shortest unit that makes it a whole number.
+pub fn limit(written: &str, per_second: f64) -> String {
+    if !written.is_empty() {
+        return written.to_owned();
+    }
+    let units = [("second", 1.0), ("minute", 60.0), ("hour", 3600.0), ("day", 86_400.0)];
+    let counts = units.map(|(unit, seconds)| (unit, per_second * seconds));
+    let is_whole = |count: f64| count >= 0.5 && (count - count.round()).abs() < 1e-6;
+    let whole = counts.iter().find(|(_, count)| is_whole(*count));
+    let (unit, count) =
+        whole.or_else(|| counts.iter().find(|(_, count)| *count >= 1.0)).unwrap_or(&counts[3]);
+    format!("{} per {unit}", (count * 1000.0).round() / 1000.0)
+}
+
+/// Names separated by commas; beyond the first ten, only their number.
+pub fn list(names: &[String]) -> String {
+    const MAX_NAMES: usize = 10;
+    match names.split_at_checked(MAX_NAMES) {
+        Some((first, rest)) if !rest.is_empty() => {
+            format!("{} and {} more", first.join(", "), rest.len())
+        }
+        _ => names.join(", "),
+    }
+}
+
 /// The order of names as people count, digits as numbers and the rest by its letters: `lb-2` stands before
 /// `lb-10`, `10.0.0.9` before `10.0.0.10`.
 pub fn natural_order(one: &str, other: &str) -> Ordering {
@@ -130,6 +156,27 @@ mod tests {
                 assert_eq!(natural_order(one, other), at.cmp(&there), "{one:?} {other:?}");
             }
         }
+    }
+
+    #[test]
+    fn limits_of_older_nodes_get_a_readable_unit() {
+        assert_eq!(limit("60 per minute", 1.0), "60 per minute");
+        for (per_second, want) in [
+            (300.0, "300 per second"),
+            (100.0 / 60.0, "100 per minute"),
+            (10.0 / 86_400.0, "10 per day"),
+            (1.0 / 7.0, "8.571 per minute"),
+            (1.0 / (30.0 * 86_400.0), "0.033 per day"),
+        ] {
+            assert_eq!(limit("", per_second), want);
+        }
+    }
+
+    #[test]
+    fn long_lists_are_shortened() {
+        let names: Vec<String> = (1..=12).map(|n| n.to_string()).collect();
+        assert_eq!(list(&names[..10]), "1, 2, 3, 4, 5, 6, 7, 8, 9, 10");
+        assert_eq!(list(&names), "1, 2, 3, 4, 5, 6, 7, 8, 9, 10 and 2 more");
     }
 
     #[test]

@@ -51,6 +51,8 @@ pub struct LimitedClient {
     pub asked: Option<f64>,
     /// What it may have, by `counts`.
     pub allowed: f64,
+    /// A rate limit as configured, such as "10 per day"; empty for other limits and older nodes.
+    pub allowed_text: String,
     /// `cluster` or `node`: whose it is together.
     pub scope: String,
     /// All clients of the limit share what is allowed.
@@ -171,7 +173,11 @@ impl LimitedClient {
             (Some(own), Some(other)) => Some(own + other),
             (own, other) => own.or(other),
         };
-        self.allowed = self.allowed.max(other.allowed);
+        if other.allowed > self.allowed
+            || other.allowed == self.allowed && self.allowed_text.is_empty()
+        {
+            (self.allowed, self.allowed_text) = (other.allowed, other.allowed_text);
+        }
         for (node, refused) in other.nodes {
             *self.nodes.entry(node).or_default() += refused;
         }

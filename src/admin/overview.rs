@@ -128,6 +128,9 @@ pub struct LimitRow {
     pub counts: String,
     /// Allowed a second for each client, over the whole cluster unless `per_node`.
     pub allowed: f64,
+    /// The same rate as configured, such as "10 per day".
+    #[serde(default)]
+    pub allowed_text: String,
     /// Whether all clients together have that, and not each of them.
     #[serde(default)]
     pub shared: bool,

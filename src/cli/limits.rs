@@ -4,14 +4,15 @@ use clap::Args;
 use tidegate::admin::limited_clients::LimitedClients;
 use tidegate::admin::tables;
 
+use super::all_nodes::{self, NodeScopeArgs};
 use super::console::Fault;
 use super::names::{Names, check_client};
-use super::running::{ViewArgs, view, view_found, with_query};
+use super::running::{view_found, with_query};
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct LimitsArgs {
     #[command(flatten)]
-    view: ViewArgs,
+    scope: NodeScopeArgs,
     /// Who is refused or held back now: how much, by which limit, at which nodes
     #[arg(long)]
     clients: bool,
@@ -25,13 +26,18 @@ pub(super) struct LimitsArgs {
     #[arg(long, value_name = "COUNT", default_value_t = 20, requires = "clients")]
     top: usize,
     /// Ask only this node, and not the whole cluster
-    #[arg(long, requires = "clients")]
+    #[arg(long, requires = "clients", conflicts_with = "all_nodes")]
     local: bool,
 }
 
 pub(super) fn limits(args: &LimitsArgs) -> Result<(), Fault> {
     if !args.clients {
-        return view(&args.view, "/api/v1/limits", tables::limits);
+        return all_nodes::show(
+            &args.scope,
+            "/api/v1/limits",
+            tables::limits,
+            tables::limits_of_all_nodes,
+        );
     }
     args.client.as_deref().map_or(Ok(()), check_client)?;
     let top = args.top.to_string();
@@ -43,7 +49,7 @@ pub(super) fn limits(args: &LimitsArgs) -> Result<(), Fault> {
     ];
     let path = with_query("/api/v1/limits/clients", &query);
     view_found::<LimitedClients>(
-        &args.view,
+        &args.scope.view,
         &path,
         tables::limited_clients,
         async |client, found| match &args.rule {

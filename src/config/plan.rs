@@ -1,5 +1,6 @@
 //! The plan: the whole configuration in the types of the modules that run it.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -8,6 +9,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 
 use super::written::Written;
+use crate::base::LimitId;
 use crate::cluster::ClusterPlan;
 use crate::net::TcpOptions;
 use crate::net::tls::Certificate;
@@ -41,6 +43,19 @@ pub struct Plan {
     pub digest: String,
     /// How it was written, for [`show`](super::effective::show).
     pub written: Written,
+    /// The rate limits as they were written, for display.
+    pub rates: WrittenRates,
+}
+
+/// The text of each rate limit, such as "10 per day".
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct WrittenRates(pub(super) BTreeMap<LimitId, String>);
+
+impl WrittenRates {
+    /// The text of `limit`; empty if there is no such limit.
+    pub fn text(&self, limit: LimitId) -> &str {
+        self.0.get(&limit).map_or("", String::as_str)
+    }
 }
 
 /// `log:`.

@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 
 use super::Loaded;
+use super::plan::WrittenRates;
 use crate::net::HeaderVersion;
 use crate::net::tls::{TlsMode, TlsPlan, Trust};
 use crate::proxy::RulePlan;
@@ -24,7 +25,7 @@ pub fn summary(loaded: &Loaded, file: &str) -> String {
         let name = &rule.name;
         let _ =
             write!(out, "rule {name}: {} → {}", listen.join(", "), quantity(backends, "backend"));
-        for feature in features(rule) {
+        for feature in features(rule, &plan.rates) {
             let _ = write!(out, "; {feature}");
         }
         out.push('\n');
@@ -54,7 +55,7 @@ fn backends(rule: &RulePlan) -> impl Iterator<Item = &BackendPlan> {
 }
 
 /// Features of a rule beyond its listeners and backends.
-fn features(rule: &RulePlan) -> Vec<String> {
+fn features(rule: &RulePlan, rates: &WrittenRates) -> Vec<String> {
     let mut features = Vec::new();
     features.extend(rule.http.as_ref().map(|http| match http.routes.len() {
         0 => "HTTP".to_owned(),
@@ -66,7 +67,7 @@ fn features(rule: &RulePlan) -> Vec<String> {
         let codings: Vec<_> = plan.codings.iter().map(|coding| coding.name()).collect();
         format!("answers are compressed ({})", codings.join(", "))
     }));
-    features.extend(rate_limits(rule));
+    features.extend(rate_limits(rule, rates));
     if rule.proxy_from.is_some() {
         features.push("PROXY headers are read".to_owned());
     }
@@ -89,8 +90,9 @@ fn sticky(plan: &StickyPlan) -> String {
 }
 
 /// What each rate limit counts, and how many of it pass.
-fn rate_limits(rule: &RulePlan) -> Vec<String> {
-    let of_connections = rule.rate_limit.iter().map(|limit| rate_limit(limit, "connection", None));
+fn rate_limits(rule: &RulePlan, rates: &WrittenRates) -> Vec<String> {
+    let of_connections =
+        rule.rate_limit.iter().map(|limit| rate_limit(limit, rates, "connection", None));
     let mut all: Vec<String> = of_connections.collect();
     if let Some(http) = &rule.http {
         let of_rule = http.rate_limits.iter().map(|limit| (limit, String::new()));
@@ -99,24 +101,17 @@ fn rate_limits(rule: &RulePlan) -> Vec<String> {
             route.rate_limits.iter().map(move |limit| (limit, place.clone()))
         });
         all.extend(of_rule.chain(of_routes).map(|(limit, place)| {
-            rate_limit(&limit.limit, "request", limit.header.as_deref()) + &place
+            rate_limit(&limit.limit, rates, "request", limit.header.as_deref()) + &place
         }));
     }
     all
 }
 
-fn rate_limit(limit: &LimitPlan, what: &str, header: Option<&str>) -> String {
-    let rate = match limit.algorithm {
-        Algorithm::TokenBucket(Quota { rate, burst }) => {
-            // 100 in a minute are 1.67 a second.
-            let rate = if rate < 0.01 { rate } else { (rate * 100.0).round() / 100.0 };
-            let s = if rate == 1.0 { "" } else { "s" };
-            format!("{rate} {what}{s} a second, {burst} at once,")
-        }
-        Algorithm::FixedWindow { limit, window } => {
-            let window = humantime::format_duration(window);
-            format!("{} in {window}", quantity(limit.get() as usize, what))
-        }
+fn rate_limit(limit: &LimitPlan, rates: &WrittenRates, what: &str, header: Option<&str>) -> String {
+    let rate = rates.text(limit.id);
+    let detail = match limit.algorithm {
+        Algorithm::TokenBucket(Quota { burst, .. }) => format!("burst {burst}"),
+        Algorithm::FixedWindow { .. } => "fixed window".to_owned(),
     };
     let whose = match (header, limit.key) {
         (Some(header), _) => format!("for each {header}"),
@@ -125,7 +120,7 @@ fn rate_limit(limit: &LimitPlan, what: &str, header: Option<&str>) -> String {
         (None, LimitKey::Rule) => "for all clients together".to_owned(),
     };
     let shadow = if limit.shadow { " (only counted)" } else { "" };
-    format!("at most {rate} {whose}{shadow}")
+    format!("{what} rate limit {rate} ({detail}) {whose}{shadow}")
 }
 
 fn client_tls(tls: &TlsPlan) -> String {

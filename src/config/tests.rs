@@ -349,21 +349,45 @@ fn a_summary_counts_and_shows_its_warnings() {
 }
 
 #[test]
+fn rates_are_shown_as_written() {
+    for (written, shown) in [
+        ("limit: 10, window: 1d", "10 per day"),
+        ("limit: 10, window: 1d, burst: 2", "10 per day"),
+        ("limit: 3600, window: 1h", "3600 per hour"),
+        ("limit: 5, window: 90s", "5 per 90 seconds"),
+        ("limit: 5, window: 30d", "5 per 30 days"),
+        ("limit: 1, window: 250ms, type: fixed_window", "1 per 250 milliseconds"),
+        ("requests_per_second: 0.5, burst: 30", "0.5 per second"),
+        ("connections_per_second: 0.00001", "0.00001 per second"),
+    ] {
+        let plan = good(&rule(&format!("rate_limit: {{ {written} }}"))).plan;
+        assert_eq!(plan.rates.text(plan.rules[0].rate_limit.as_ref().unwrap().id), shown);
+    }
+    let limits =
+        "rate_limit: [{ enabled: false }, { limit: 1, window: 1h }, { limit: 2, window: 1d }]";
+    let text = summary(&good(&rule(&format!("protocol: http\n{limits}"))), "lb.yaml");
+    assert!(
+        text.contains("1 per hour (burst 1)") && text.contains("2 per day (burst 2)"),
+        "{text}"
+    );
+}
+
+#[test]
 fn a_summary_says_what_a_limit_counts() {
     let says = |more: &str| {
         let text = summary(&good(&rule(&format!("rate_limit: {more}"))), "lb.yaml");
         text.lines().next().unwrap().split_once("; ").unwrap().1.to_owned()
     };
     for key in ["requests_per_second", "connections_per_second"] {
-        let expected = "at most 5 connections a second, 9 at once, for each client";
+        let expected = "connection rate limit 5 per second (burst 9) for each client";
         assert_eq!(says(&format!("{{ {key}: 5, burst: 9 }}")), expected);
     }
     assert_eq!(
         says("{ limit: 60, window: 1m }"),
-        "at most 1 connection a second, 60 at once, for each client"
+        "connection rate limit 60 per minute (burst 60) for each client"
     );
     assert_eq!(
         says("{ type: fixed_window, limit: 1, window: 1m, key: rule, shadow: true }"),
-        "at most 1 connection in 1m for all clients together (only counted)"
+        "connection rate limit 1 per minute (fixed window) for all clients together (only counted)"
     );
 }

@@ -13,6 +13,7 @@ mod material;
 mod originate;
 mod pool;
 mod protocol;
+mod rates;
 mod rule;
 mod tls;
 
@@ -148,6 +149,7 @@ pub(super) fn plan(file: &File, positions: &Positions, dir: &Path, copies: &Copi
         admin,
         trusted_proxies: trusted,
         tcp,
+        rates: rates::collect(file, &rules),
         rules: rules.into_iter().map(|(_, rule)| in_binding_order(rule)).collect(),
         cluster,
         digest: digest(file),

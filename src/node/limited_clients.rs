@@ -10,6 +10,7 @@ use crate::admin::limited_clients::{
 };
 use crate::base::time;
 use crate::cluster::MemberState;
+use crate::config::plan::WrittenRates;
 use crate::proxy::Rule;
 use crate::traffic::refusals::RefusedClients;
 use crate::traffic::{
@@ -57,8 +58,9 @@ impl Node {
 
     /// The limited clients of `rule`, or of all rules. Those beyond a thousand are only counted.
     pub(super) fn limited_clients(&self, rule: Option<&str>) -> LimitedClients {
-        let mut found =
-            Found { node: self.name.to_string(), of: rule, all: LimitedClients::default() };
+        let plan = self.plan();
+        let (node, rates) = (self.name.to_string(), &plan.rates);
+        let mut found = Found { node, rates, of: rule, all: LimitedClients::default() };
         for rule in &self.snapshot.current().rules {
             found.add_rule(rule);
         }
@@ -70,6 +72,7 @@ impl Node {
 /// What was found so far.
 struct Found<'a> {
     node: String,
+    rates: &'a WrittenRates,
     of: Option<&'a str>,
     all: LimitedClients,
 }
@@ -112,6 +115,7 @@ impl Found<'_> {
                     f64::from(limit.get()) / window.as_secs_f64()
                 }
             },
+            allowed_text: self.rates.text(plan.id).to_owned(),
             scope: scope(plan.scope == LimitScope::Cluster),
             shared: plan.key == LimitKey::Rule,
             shadow: plan.shadow,

@@ -5,6 +5,9 @@ use serde::{Deserialize, Serialize};
 /// `GET /api/v1/limits`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Limits {
+    /// The node that the counters belong to; empty if it runs an older version.
+    #[serde(default)]
+    pub node: String,
     /// Rate limits, by rule.
     pub limits: Vec<Limit>,
 }
@@ -23,6 +26,9 @@ pub struct Limit {
     pub counts: String,
     /// Admissions per second.
     pub rate: f64,
+    /// The rate as configured, such as "10 per day"; empty if the node runs an older version.
+    #[serde(default)]
+    pub rate_text: String,
     /// Burst.
     pub burst: f64,
     /// Admitted by this node since start.

@@ -9,6 +9,9 @@ use super::requests::Requests;
 /// `GET /api/v1/rules`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Rules {
+    /// The node that the counters belong to; empty if it runs an older version.
+    #[serde(default)]
+    pub node: String,
     /// In the order of the file.
     pub rules: Vec<Rule>,
 }

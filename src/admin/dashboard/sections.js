@@ -150,7 +150,7 @@ const limitsTable = table(section("limits"), "Rate limits, over all nodes", [
   { name: "Rule", title: "The rule or route that has the limit", cell: text((l) => l.rule) },
   { name: "Counts", title: "What takes of the limit", cell: text((l) => l.counts + (l.per_node ? ", each node for itself" : "")) },
   { name: "Each client may", number: true, title: "What one client (identity, header value) is allowed, over the whole cluster", cell: text(
-    (l) => `${number(l.allowed)}/s${l.shared ? " with all others" : ""}`,
+    (l) => `${l.allowed_text}${l.shared ? " with all others" : ""}`,
     (l) => `${l.shared ? "All clients share it" : "Each client has it for itself"}; ${number(l.burst)} at once`) },
   { name: "Busiest asks for", number: true, title: "What the busiest client asks for that is refused now. `within it`: no client asks for more than it may have", cell: text(busiest) },
   { name: "All admitted", number: true, title: "What all clients together were given: many clients, each within the limit, add up to more than one may have", cell: text((l) => `${number(l.admitted)}/s`) },

@@ -11,7 +11,7 @@ use super::{
 use crate::admin::api_types::{
     Backend, BackendOverride, Backends, Bans, Limit, Limits, Member, Members, Rules, Status,
 };
-use crate::admin::humanize::natural_order;
+use crate::admin::humanize::{self, natural_order};
 use crate::admin::limited_clients::{LimitedClient, LimitedClients};
 use crate::base::time;
 
@@ -237,6 +237,7 @@ fn limits(views: &Views, traffic: &dyn Fn(&Subject) -> Traffic) -> Vec<LimitRow>
             rule: limit.rule.clone(),
             counts: limit.counts.clone(),
             allowed: limit.rate,
+            allowed_text: humanize::limit(&limit.rate_text, limit.rate),
             shared: limit.shared,
             burst: limit.burst,
             per_node: limit.scope == "node",

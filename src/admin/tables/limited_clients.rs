@@ -74,7 +74,7 @@ fn allowed(client: &LimitedClient) -> String {
     let most = match &*client.counts {
         "upload" | "download" => format!("{}/s", humanize::bytes(client.allowed as u64)),
         counts if counts.ends_with(" at once") => humanize::rate(client.allowed),
-        _ => format!("{}/s", humanize::rate(client.allowed)),
+        _ => humanize::limit(&client.allowed_text, client.allowed),
     };
     let together = if client.shared { " for all" } else { "" };
     // Where each node counts for itself, a client of several has that of each.
@@ -110,7 +110,8 @@ mod tests {
             refused_10s: 120,
             refused_5m: 3400,
             asked: Some(54.6),
-            allowed: 10.0,
+            allowed: 10.0 / 86_400.0,
+            allowed_text: "10 per day".into(),
             scope: "cluster".into(),
             nodes: BTreeMap::from([("n1".into(), 400), ("n2".into(), 3000)]),
             ..LimitedClient::default()
@@ -138,9 +139,9 @@ mod tests {
             missing: BTreeMap::from([("n3".into(), "did not answer".into())]),
         };
         let want = [
-            "LIMIT  COUNTS       CLIENT       BY       REFUSED/10S  REFUSED/5M  ASKS/S  ALLOWED    AT",
-            "web    connections  203.0.113.7  address          120        3400      55  10/s       n2 3000, n1 400",
-            "web    download     a?[2J        address    held back           -       -  1.0 MiB/s  n1",
+            "LIMIT  COUNTS       CLIENT       BY       REFUSED/10S  REFUSED/5M  ASKS/S  ALLOWED     AT",
+            "web    connections  203.0.113.7  address          120        3400      55  10 per day  n2 3000, n1 400",
+            "web    download     a?[2J        address    held back           -       -  1.0 MiB/s   n1",
             "3 more clients: `--top` shows more, `--rule` fewer",
             "web (connections): 17 more were refused within five minutes, without a note by whom: too much came at once",
             "without n3: did not answer",

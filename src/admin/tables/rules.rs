@@ -1,58 +1,108 @@
 //! Rules, with the requests of their routes.
 
 use super::layout::{Table, Width};
+use super::nodes::{TOTAL, group_by_name, missing_nodes, single_node_label, sum};
 use super::requests::requests;
-use crate::admin::api_types::{Rule, Rules};
+use crate::admin::api_types::{FromNodes, Requests, Rule, Rules};
 use crate::admin::humanize;
+
+/// The columns after those that identify a row.
+const COLUMNS: [&str; 7] =
+    ["LISTEN", "~BALANCE", ">ACTIVE", ">CONNECTIONS", ">UPLOAD", ">DOWNLOAD", "BACKENDS"];
+
+const NO_RULES: &str = "no rules\n";
 
 /// `tidegate rules`.
 pub fn rules(view: &Rules, width: Width) -> String {
+    let label = single_node_label(&view.node);
     if view.rules.is_empty() {
-        return "no rules\n".to_owned();
+        return label + NO_RULES;
     }
-    let header = [
-        "RULE",
-        "LISTEN",
-        "~BALANCE",
-        ">ACTIVE",
-        ">CONNECTIONS",
-        ">UPLOAD",
-        ">DOWNLOAD",
-        "BACKENDS",
-    ];
-    let mut table = Table::new(&header);
+    let mut table = Table::new(&[&["RULE"][..], &COLUMNS].concat());
     for rule in &view.rules {
-        let usable = format!("{}/{}", rule.backends_up, rule.backends_total);
-        table.rows.push(vec![
-            rule.name.clone(),
-            rule.listen.join(", "),
-            rule.balance.clone(),
-            humanize::count(rule.active),
-            humanize::count(rule.connections),
-            humanize::bytes(rule.bytes_up),
-            humanize::bytes(rule.bytes_down),
-            if rule.panic { format!("{usable}, panic") } else { usable },
-        ]);
+        table.rows.push([rule.name.clone()].into_iter().chain(cells(rule)).collect());
     }
-    let mut text = table.render(width);
+    let mut text = label + &table.render(width);
     if view.rules.iter().any(|rule| rule.requests.is_some()) {
-        text.push('\n');
-        text.push_str(&routes(view, width));
+        let lines = routes(view).map(|(name, requests)| (vec![name], requests));
+        text += &format!("\n{}", requests(&["ROUTE"], lines, width));
     }
     text
 }
 
-/// The requests of each route.
-fn routes(view: &Rules, width: Width) -> String {
-    let full_name = |rule: &Rule, route: &str| match route {
-        "" => rule.name.clone(),
-        route => format!("{}/{route}", rule.name),
-    };
-    let lines = view.rules.iter().flat_map(|rule| {
-        let routes = rule.routes.iter();
-        routes.map(move |route| (vec![full_name(rule, &route.name)], &route.requests))
-    });
-    requests(&["ROUTE"], lines, width)
+/// `tidegate rules --all-nodes`: one row per rule or route and node, and a total for each.
+pub fn rules_of_all_nodes(all: &FromNodes<Rules>, width: Width) -> String {
+    let mut table = Table::new(&[&["RULE", "NODE"][..], &COLUMNS].concat());
+    let groups = group_by_name(all, |view| view.rules.iter().map(|one| (one.name.clone(), one)));
+    for (name, rules) in groups {
+        let mut push = |node: &str, cells: [String; 7]| {
+            table.rows.push([name.clone(), node.to_owned()].into_iter().chain(cells).collect());
+        };
+        rules.iter().for_each(|(node, rule)| push(node, cells(rule)));
+        if rules.len() > 1 {
+            push(TOTAL, total_cells(&rules));
+        }
+    }
+    let text = if table.rows.is_empty() { NO_RULES.to_owned() } else { table.render(width) };
+    text + &routes_of_all_nodes(all, width) + &missing_nodes(all)
+}
+
+fn cells(rule: &Rule) -> [String; 7] {
+    let usable = format!("{}/{}", rule.backends_up, rule.backends_total);
+    [
+        rule.listen.join(", "),
+        rule.balance.clone(),
+        humanize::count(rule.active),
+        humanize::count(rule.connections),
+        humanize::bytes(rule.bytes_up),
+        humanize::bytes(rule.bytes_down),
+        if rule.panic { format!("{usable}, panic") } else { usable },
+    ]
+}
+
+fn total_cells(rules: &[(&str, &Rule)]) -> [String; 7] {
+    [
+        "-".to_owned(),
+        "-".to_owned(),
+        humanize::count(sum(rules, |rule| rule.active)),
+        humanize::count(sum(rules, |rule| rule.connections)),
+        humanize::bytes(sum(rules, |rule| rule.bytes_up)),
+        humanize::bytes(sum(rules, |rule| rule.bytes_down)),
+        "-".to_owned(),
+    ]
+}
+
+/// The full name and the requests of each route.
+fn routes(view: &Rules) -> impl Iterator<Item = (String, &Requests)> {
+    view.rules.iter().flat_map(|rule| {
+        rule.routes.iter().map(move |route| match &*route.name {
+            "" => (rule.name.clone(), &route.requests),
+            name => (format!("{}/{name}", rule.name), &route.requests),
+        })
+    })
+}
+
+/// The table of routes after a blank line; empty without HTTP rules.
+fn routes_of_all_nodes(all: &FromNodes<Rules>, width: Width) -> String {
+    let mut lines = Vec::new();
+    for (name, routes) in group_by_name(all, routes) {
+        let names = |node: &str| vec![name.clone(), node.to_owned()];
+        lines.extend(routes.iter().map(|(node, route)| (names(node), Requests::clone(route))));
+        if routes.len() > 1 {
+            // Percentiles cannot be summed.
+            let total = Requests {
+                requests: sum(&routes, |route| route.requests),
+                errors: sum(&routes, |route| route.errors),
+                ..Requests::default()
+            };
+            lines.push((names(TOTAL), total));
+        }
+    }
+    if lines.is_empty() {
+        return String::new();
+    }
+    let lines = lines.iter().map(|(names, requests)| (names.clone(), requests));
+    format!("\n{}", requests(&["ROUTE", "NODE"], lines, width))
 }
 
 #[cfg(test)]
@@ -60,12 +110,13 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::admin::api_types::{Latency, Requests, Route};
+    use crate::admin::api_types::{Latency, NodeAnswer, NodeMissing, Route};
     use crate::admin::fake::FakeNode;
 
     #[test]
     fn rules_stand_in_columns() {
         let want = "\
+this node only (n1); use --all-nodes for the whole cluster
 RULE  LISTEN                   BALANCE               ACTIVE  CONNECTIONS    UPLOAD  DOWNLOAD  BACKENDS
 web   0.0.0.0:8080, [::]:8080  weighted_round_robin       7         1200  10.0 MiB   3.0 GiB  1/2
 ";
@@ -91,5 +142,24 @@ web/api      1200       3  1.2 ms    -
 web          1200       3  1.2 ms    -
 ";
         assert_eq!(shown.split_once("\n\n").unwrap().1, want);
+
+        let node = |node: &str| NodeAnswer { node: node.into(), answer: view.clone() };
+        let missing = vec![NodeMissing { node: "n3".into(), why: "has failed".into() }];
+        let mut all = FromNodes { nodes: vec![node("n1"), node("n2")], missing };
+        all.nodes[1].answer.rules[0].routes.pop();
+        let want = "\
+RULE  NODE     LISTEN                   BALANCE               ACTIVE  CONNECTIONS    UPLOAD  DOWNLOAD  BACKENDS
+web   n1       0.0.0.0:8080, [::]:8080  weighted_round_robin       7         1200  10.0 MiB   3.0 GiB  1/2
+web   n2       0.0.0.0:8080, [::]:8080  weighted_round_robin       7         1200  10.0 MiB   3.0 GiB  1/2
+web   (total)  -                        -                         14         2400  20.0 MiB   6.0 GiB  -
+
+ROUTE    NODE     REQUESTS  ERRORS     P50  P99
+web/api  n1           1200       3  1.2 ms    -
+web/api  n2           1200       3  1.2 ms    -
+web/api  (total)      2400       6       -    -
+web      n1           1200       3  1.2 ms    -
+missing: n3 has failed
+";
+        assert_eq!(rules_of_all_nodes(&all, None), want);
     }
 }

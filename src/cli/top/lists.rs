@@ -1,7 +1,7 @@
 //! What stands in each list: the rows of the overview, and the events, as text.
 
 use tidegate::admin::api_types::{Ban, Event};
-use tidegate::admin::humanize::{count, seconds};
+use tidegate::admin::humanize::{self, count, seconds};
 use tidegate::admin::limited_clients::LimitedClient;
 use tidegate::admin::overview::verdict::{LONG_WAIT_S, Level};
 use tidegate::admin::overview::{BackendRow, CertificateRow, LimitRow, NodeRow, Overview, RuleRow};
@@ -50,7 +50,7 @@ pub(super) fn table(
             &[
                 ("RULE", Text),
                 ("COUNTS", Text),
-                ("ALLOWED/s", Number),
+                ("ALLOWED", Number),
                 ("ADMITTED/s", Number),
                 ("REFUSED/s", Number),
             ],
@@ -184,11 +184,12 @@ fn backend(backend: &BackendRow) -> Row {
 fn limit(limit: &LimitRow) -> Row {
     let counts =
         if limit.per_node { format!("{}, per node", limit.counts) } else { limit.counts.clone() };
+    let allowed = humanize::limit(&limit.allowed_text, limit.allowed);
     Row {
         cells: vec![
             (&limit.rule).into(),
             counts.into(),
-            figure(limit.allowed),
+            Cell { value: Some(limit.allowed), ..Cell::from(allowed) },
             figure(limit.admitted),
             figure(limit.refused),
         ],
@@ -343,6 +344,14 @@ mod tests {
         assert_eq!((text(&full), rule(&full).level), ("99/100, 12 wait 3s".into(), Level::Warn));
         let route = RuleRow { route: Some("api".into()), waiting: 1, ..RuleRow::default() };
         assert_eq!(text(&route), "1 wait");
+    }
+
+    #[test]
+    fn a_limit_is_shown_as_written_and_sorted_by_its_rate() {
+        let row =
+            LimitRow { allowed: 1.0, allowed_text: "60 per minute".into(), ..LimitRow::default() };
+        let cell = limit(&row).cells.swap_remove(2);
+        assert_eq!((&*cell.text, cell.value), ("60 per minute", Some(1.0)));
     }
 
     #[test]

@@ -229,8 +229,9 @@ fn flat(content: &Content) -> String {
         Content::Scalar(value) | Content::Derived(value) => match value {
             // What looks like a variable is none any more.
             Clean::String(text) => quoted(&text.replace("${", "$${")),
-            Clean::Number(number) => match number.as_f64().filter(|value| value.fract() == 0.0) {
-                Some(whole) => format!("{whole:.0}"),
+            Clean::Number(number) => match number.as_f64() {
+                // Unlike YAML's own formatting, this never uses an exponent, which a rate may not have.
+                Some(value) => value.to_string(),
                 None => number.to_string(),
             },
             Clean::Bool(value) => value.to_string(),

@@ -383,8 +383,8 @@ fn a_summary_says_that_the_limits_of_an_http_rule_count_requests() {
          routes: [{ name: a, backends: [\"b:1\"], rate_limit: { limit: 7, window: 1s, type: fixed_window } }]",
     );
     let text = summary(&loaded, "lb.yaml");
-    let limits = "; at most 5 requests a second, 5 at once, for each x-key; \
-                  at most 7 requests in 1s for each client in route a\n";
+    let limits = "; request rate limit 5 per second (burst 5) for each x-key; \
+                  request rate limit 7 per second (fixed window) for each client in route a\n";
     assert!(text.contains(limits), "{text}");
 }
 

@@ -11,7 +11,10 @@ use crate::proxy::{RequestCounts, Rule};
 
 pub(super) fn view(node: &Node) -> api_types::Rules {
     let snapshot = node.snapshot.current();
-    api_types::Rules { rules: snapshot.rules.iter().map(|of| rule(of)).collect() }
+    api_types::Rules {
+        node: node.name.to_string(),
+        rules: snapshot.rules.iter().map(|of| rule(of)).collect(),
+    }
 }
 
 fn rule(rule: &Rule) -> api_types::Rule {

@@ -1,0 +1,64 @@
+//! Rate limits as they were written, for display. The plan stores a token bucket as tokens per
+//! second, which does not distinguish "60 per minute" from "1 per second".
+
+use std::time::Duration;
+
+use crate::config::file::{File, Items, RateLimit};
+use crate::config::plan::WrittenRates;
+use crate::proxy::RulePlan;
+use crate::traffic::LimitPlan;
+use crate::traffic::request_limits::RequestLimitPlan;
+
+/// The result is meaningful only for a valid file, whose routes and limits all have a plan.
+pub(super) fn collect(file: &File, rules: &[(usize, RulePlan)]) -> WrittenRates {
+    let mut rates = WrittenRates::default();
+    for (written, (_, rule)) in file.rules.iter().flatten().zip(rules) {
+        let Some(http) = &rule.http else {
+            add(&mut rates, &written.rate_limit, rule.rate_limit.iter());
+            continue;
+        };
+        add(&mut rates, &written.rate_limit, limits(&http.rate_limits));
+        for (written, route) in written.routes.iter().flatten().zip(&http.routes) {
+            add(&mut rates, &written.rate_limit, limits(&route.rate_limits));
+        }
+    }
+    rates
+}
+
+fn limits(plans: &[RequestLimitPlan]) -> impl Iterator<Item = &LimitPlan> {
+    plans.iter().map(|plan| &plan.limit)
+}
+
+fn add<'a>(
+    rates: &mut WrittenRates,
+    written: &Items<RateLimit>,
+    plans: impl Iterator<Item = &'a LimitPlan>,
+) {
+    let pairs = written.iter().flatten().zip(plans);
+    rates.0.extend(pairs.filter_map(|(written, plan)| Some((plan.id, text(written)?))));
+}
+
+fn text(limit: &RateLimit) -> Option<String> {
+    match limit.requests_per_second {
+        Some(rate) => Some(format!("{rate} per second")),
+        None => Some(format!("{} per {}", limit.limit?, period(limit.window.as_ref()?.0))),
+    }
+}
+
+/// A window in the largest unit that divides it: "day", "90 seconds".
+fn period(window: Duration) -> String {
+    const SECOND: u128 = 1_000_000_000;
+    const UNITS: [(&str, u128); 5] = [
+        ("day", 86_400 * SECOND),
+        ("hour", 3600 * SECOND),
+        ("minute", 60 * SECOND),
+        ("second", SECOND),
+        ("millisecond", SECOND / 1000),
+    ];
+    let nanos = window.as_nanos();
+    match UNITS.into_iter().find(|(_, length)| nanos.is_multiple_of(*length)) {
+        Some((unit, length)) if nanos == length => unit.to_owned(),
+        Some((unit, length)) => format!("{} {unit}s", nanos / length),
+        None => humantime::format_duration(window).to_string(),
+    }
+}
