@@ -37,7 +37,7 @@ pub(super) struct InitArgs {
     /// The first node of a cluster
     #[arg(long)]
     cluster: bool,
-    /// Join the cluster that this node is in; may be repeated. The port is 9090 unless it is written
+    /// Join the cluster of this member (default port 9090); may be repeated. Rules are not copied
     #[arg(long, value_name = "HOST[:PORT]", value_parser = member)]
     join: Vec<Endpoint>,
     /// What the node is called in the cluster [default: the host's name]
@@ -57,7 +57,7 @@ fn listen_address(text: &str) -> Result<SocketAddr, &'static str> {
     let all = |port| SocketAddr::from(([0, 0, 0, 0], port));
     text.parse()
         .or_else(|_| port.parse().map(all))
-        .map_err(|_| "write an address and a port, for example `0.0.0.0:8080`, or the port alone")
+        .map_err(|_| "write an address and a port, for example `0.0.0.0:8080` or `[::1]:8080`, or the port alone")
 }
 
 fn member(text: &str) -> Result<Endpoint, String> {

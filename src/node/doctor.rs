@@ -123,6 +123,7 @@ const CHECKS: &[Check] = &[
     ("gossip_buffer", network::gossip_buffer),
     ("gossip", cluster::gossip),
     ("members", cluster::members),
+    ("config_drift", cluster::config_drift),
     ("peers", cluster::peers),
     ("peer_clocks", cluster::peer_clocks),
 ];

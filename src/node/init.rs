@@ -132,7 +132,20 @@ fn checked(
     let text = text::render(options, place.state_dir, keys.as_deref());
     let loaded = config::parse(&text, &name, dir).map_err(InitError::Faults)?;
     let warnings = loaded.warnings.iter().map(|one| format!("warning: {}", one.in_file(&name)));
-    Ok((text, keys, warnings.collect()))
+    let rules_note = (!options.join.is_empty()).then(|| rules_note(options));
+    Ok((text, keys, warnings.chain(rules_note).collect()))
+}
+
+/// Joining shares cluster state but no configuration, and the node reports ready either way.
+fn rules_note(options: &InitOptions) -> String {
+    let until_then = match options.backends.is_empty() {
+        true => "; until then, it returns a placeholder 200 for every path",
+        false => "",
+    };
+    format!(
+        "warning: rules are not copied from the cluster. Copy the rules and other shared settings \
+         from an existing node's file before you send traffic to this node{until_then}"
+    )
 }
 
 fn write(options: &InitOptions, place: &Place) -> Result<String, InitError> {

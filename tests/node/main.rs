@@ -3,6 +3,7 @@
 
 mod certificates;
 mod cluster;
+mod commands;
 mod connections;
 mod ending;
 mod events;

@@ -12,6 +12,19 @@ pub struct Members {
     pub members: Vec<Member>,
 }
 
+impl Members {
+    /// Active peers whose configuration digest differs from this node's. Peers whose digest has not
+    /// arrived yet do not count.
+    pub fn drifting_peers(&self) -> impl Iterator<Item = &Member> {
+        let local = self.members.iter().find(|member| member.own);
+        self.members.iter().filter(move |member| {
+            let gone = ["failed", "left"].contains(&&*member.state);
+            let known = !gone && !member.config_digest.is_empty();
+            known && local.is_some_and(|local| local.config_digest != member.config_digest)
+        })
+    }
+}
+
 /// One node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Member {

@@ -131,6 +131,9 @@ pub struct ConfigStatus {
     /// Keys of the file that differ from what runs, because only a restart applies them.
     #[serde(default)]
     pub waits_for_restart: Vec<String>,
+    /// Names of the active peers that run a different configuration; omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub differs_from: Vec<String>,
 }
 
 /// What one reload came to. The fields are those of [`ConfigStatus`], as they were after it.

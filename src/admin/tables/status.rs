@@ -25,6 +25,11 @@ pub fn status(view: &Status) -> String {
         config += &format!(", THE LAST GOOD ONE, of {since}");
     }
     lines.add("config", &config);
+    if !view.config.differs_from.is_empty() {
+        let peers = humanize::list(&view.config.differs_from);
+        lines.add("CONFIG DRIFT", &format!("this node's configuration differs from {peers}"));
+        lines.add("", "rules are not replicated; copy the same rules to every node");
+    }
     if !view.config.ok {
         let what = match view.config.last_good {
             Some(_) => "was refused at start, so the configuration above runs:",
@@ -136,6 +141,15 @@ mod tests {
         act.idle = Some("no rule of this name here".into());
         let want = "web 10.0.0.8:8081: weight 3 (by n2, 2026-01-02T03:04:05Z); does not hold: no rule of this name here";
         assert_eq!(overlay(&act), want);
+    }
+
+    #[test]
+    fn configuration_drift_names_the_peers() {
+        let mut view = FakeNode::busy().status;
+        assert!(!status(&view).contains("DRIFT"));
+        view.config.differs_from = vec!["n2".into(), "n3".into()];
+        let line = "\nCONFIG DRIFT   this node's configuration differs from n2, n3\n";
+        assert!(status(&view).contains(line), "{}", status(&view));
     }
 
     #[test]

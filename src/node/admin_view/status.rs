@@ -22,6 +22,7 @@ const REMEDY: &str = "`tidegate keys generate --file cluster.keys` makes the key
 
 pub(super) fn view(node: &Node) -> api_types::Status {
     let ready = node.ready();
+    let members = super::members::view(node);
     api_types::Status {
         node: node.name.to_string(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -31,6 +32,7 @@ pub(super) fn view(node: &Node) -> api_types::Status {
         config: api_types::ConfigStatus {
             not_kept: node.last_good_writes.fault(),
             waits_for_restart: waiting_for_restart(&node.boot_plan, &node.plan()),
+            differs_from: members.drifting_peers().map(|peer| peer.name.clone()).collect(),
             ..node.reload_status.status()
         },
         certificates_fault: node.certificates_fault.lock().clone(),

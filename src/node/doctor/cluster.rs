@@ -2,6 +2,7 @@
 
 use super::{Facts, Finding, Found, Running, shell};
 use crate::admin::api_types::{AbsentLink, PeerLink};
+use crate::admin::humanize;
 
 /// Clocks further apart than this make logs and times of bans hard to compare.
 const MOST_APART_MS: u64 = 1000;
@@ -66,6 +67,23 @@ pub(super) fn members(facts: &Facts) -> Found {
         });
     }
     Ok(found)
+}
+
+pub(super) fn config_drift(facts: &Facts) -> Found {
+    let node = facts.node.as_ref().map_err(Clone::clone)?;
+    let peers: Vec<_> = node.members.drifting_peers().map(|peer| peer.name.clone()).collect();
+    if peers.is_empty() {
+        return Ok(Vec::new());
+    }
+    Ok(vec![Finding {
+        measured: format!("this node's configuration differs from {}", humanize::list(&peers)),
+        needed: "the same rules on every node".to_owned(),
+        why: "rules are not replicated, so responses depend on which node a client reaches. Run this \
+              command on each node, compare the output, and copy the rules"
+            .to_owned(),
+        command: "tidegate config show --changed".to_owned(),
+        ..Finding::default()
+    }])
 }
 
 /// A node that is cut off tries to come back, every ten seconds at least.

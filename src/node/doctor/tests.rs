@@ -308,6 +308,11 @@ fn each_thing_that_is_wrong_is_found_alone_with_its_command() {
             "ssh 10.0.0.2 timedatectl set-ntp true",
         ),
         (|f| node(f).members.members[1].duplicate_name = true, "members", "tidegate members"),
+        (
+            |f| node(f).members.members[1].config_digest = "ab12".to_owned(),
+            "config_drift",
+            "tidegate config show --changed",
+        ),
     ];
     for (at, (change, check, command)) in cases.iter().enumerate() {
         let mut facts = healthy();
@@ -409,8 +414,7 @@ fn without_a_node_the_machine_and_the_file_are_judged() {
     let skipped: Vec<_> = report.skipped.iter().map(|one| one.check).collect();
     assert!(skipped.contains(&"ready") && skipped.contains(&"members"), "{skipped:?}");
     let text = report.text();
-    let skipped =
-        "not looked at: ready, gossip, members, peers, peer clocks, for no node answers\n";
+    let skipped = "not looked at: ready, gossip, members, config drift, peers, peer clocks, for no node answers\n";
     assert!(text.contains(skipped), "{text}");
     // A node that nobody could ask is not called well.
     (facts.process, file(&mut facts).expiring) = (healthy().process, Vec::new());

@@ -50,6 +50,9 @@ fn whatever_is_asked_for_is_good_and_so_is_all_that_stands_in_its_comments() {
     for options in all_kinds(dir.path()) {
         let said = init(&options).unwrap();
         assert!(said.starts_with(&format!("{} is written\n", options.file.display())), "{said}");
+        let joins = !options.join.is_empty();
+        assert_eq!(said.contains("rules are not copied"), joins, "{said}");
+        assert_eq!(said.contains("placeholder"), joins && options.backends.is_empty(), "{said}");
         let plan = config::load(&options.file).unwrap().plan;
         assert_eq!(plan.rules[0].pool.backends.len(), options.backends.len());
         let cluster = plan.cluster.as_ref();
@@ -153,7 +156,7 @@ fn a_cluster_is_sealed_where_there_are_keys_and_the_nodes_user_can_read_all() {
 
     // Those that lie there are used without being named.
     let again = InitOptions { keys: None, force: true, ..first };
-    assert!(!write(&again, &place).unwrap().contains("copied"));
+    assert!(!write(&again, &place).unwrap().contains("keys are copied"));
     assert!(config::load(&again.file).unwrap().plan.cluster.unwrap().keys.is_some());
 }
 

@@ -10,6 +10,8 @@ const HEAD: &str = "\
 # a changed file by itself; `tidegate reload` waits for it and tells what changed.
 ";
 
+const RULES_NOT_COPIED: &str = "# Rules are not copied from the cluster. Replace this section with the rules of an existing node.\n";
+
 // A backslash at the end of a line would take the blanks off the next one.
 
 /// For a rule that has no backends yet.
@@ -44,8 +46,9 @@ pub(super) fn render(
     state_dir: Option<&str>,
     keys: Option<&Path>,
 ) -> String {
+    let note = if options.join.is_empty() { "" } else { RULES_NOT_COPIED };
     let mut text = format!(
-        "{HEAD}\nrules:\n  - name: web\n    listen: {}\n",
+        "{HEAD}\n{note}rules:\n  - name: web\n    listen: {}\n",
         quoted(&options.listen.to_string())
     );
     if options.backends.is_empty() {
