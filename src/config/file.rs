@@ -97,6 +97,9 @@ pub(super) struct File {
     pub(super) tcp: Tcp,
     pub(super) rules: Items<Rule>,
     pub(super) cluster: Option<Cluster>,
+    /// The same values as they were written, without defaults, for checks that apply to every key.
+    #[serde(skip)]
+    pub(super) written: Clean,
 }
 
 impl Default for File {
@@ -112,6 +115,7 @@ impl Default for File {
             tcp: Tcp::default(),
             rules: Vec::new(),
             cluster: None,
+            written: Clean::Null,
         }
     }
 }
@@ -120,7 +124,13 @@ impl File {
     /// Deserializes a clean value. Everything that the schema accepts fits; an error means that the
     /// schema and these types differ.
     pub(super) fn take(clean: Clean) -> Result<File, String> {
-        serde_yaml::from_value::<File>(clean).map(File::without_disabled).map_err(|e| e.to_string())
+        let file = File::deserialize(&clean).map_err(|error| error.to_string())?;
+        Ok(File { written: clean, ..file.without_disabled() })
+    }
+
+    /// A copy of the settings outside the rules.
+    pub(super) fn without_rules(&self) -> File {
+        File { rules: Vec::new(), written: Clean::Null, ..self.clone() }
     }
 
     /// `clean` as the types of the file write it: with the default of every key that has one.

@@ -6,6 +6,7 @@ mod http;
 mod limits;
 mod parsers;
 mod tls;
+pub(super) mod walk;
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -4,6 +4,7 @@
 mod breaker;
 mod certs;
 mod checks;
+mod diff;
 mod directory;
 mod faults;
 mod guards;

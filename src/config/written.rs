@@ -4,9 +4,15 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use aws_lc_rs::digest::{SHA256, digest};
 
 use super::source::{Copies, Source};
 use super::{Faults, FileFingerprints, FileWatcher, Loaded};
+
+/// The SHA-256 hash of a referenced file.
+pub(super) type ContentHash = Vec<u8>;
 
 /// How a plan was written.
 ///
@@ -20,6 +26,8 @@ pub struct Written {
     pub(super) dir: PathBuf,
     /// The files that it names, as they were read.
     fingerprints: FileFingerprints,
+    /// The contents of those files at load time, by absolute path.
+    hashes: Arc<BTreeMap<PathBuf, ContentHash>>,
 }
 
 impl PartialEq for Written {
@@ -42,8 +50,20 @@ impl Written {
         dir: &Path,
         fingerprints: FileFingerprints,
     ) -> Self {
-        let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
-        Written { source, name: name.to_owned(), dir, fingerprints }
+        let hashes = Arc::new(hashes(&fingerprints));
+        Written { source, name: name.to_owned(), dir: absolute(dir), fingerprints, hashes }
+    }
+
+    /// Whether both were loaded from the same text, variables and file contents.
+    pub(super) fn has_same_input(&self, other: &Written) -> bool {
+        self.source == other.source && self.hashes == other.hashes
+    }
+
+    /// The absolute path of a file that the configuration names, and its hash if it was read.
+    pub(super) fn referenced_file(&self, path: &Path) -> (PathBuf, Option<ContentHash>) {
+        let path = absolute(&self.dir.join(path));
+        let hash = self.hashes.get(&path).cloned();
+        (path, hash)
     }
 
     /// The text.
@@ -76,4 +96,16 @@ impl Written {
     pub fn load(&self) -> Result<Loaded, Faults> {
         self.source.load(&self.name, &self.dir, &Copies::new())
     }
+}
+
+/// Hashes the referenced files. The result is empty if a file has changed since it was parsed, so
+/// that the next reload reports a change.
+fn hashes(fingerprints: &FileFingerprints) -> BTreeMap<PathBuf, ContentHash> {
+    let contents = fingerprints.contents().ok().flatten().unwrap_or_default();
+    let hash = |bytes: &[u8]| digest(&SHA256, bytes).as_ref().to_vec();
+    contents.iter().map(|(path, bytes)| (absolute(path), hash(bytes))).collect()
+}
+
+fn absolute(path: &Path) -> PathBuf {
+    std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
 }

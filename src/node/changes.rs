@@ -1,17 +1,16 @@
-//! What one configuration has that another has not, in the words of the file: for who reads the log
-//! and `status` after a reload.
+//! The changes that a reload reports in the log, in `status` and to `tidegate reload`.
 
-use std::collections::HashMap;
+use std::collections::HashSet;
 
-use super::overlay::pools_mut;
 use crate::admin::api_types::RuleChange;
 use crate::base::RuleName;
 use crate::cluster::ClusterPlan;
+use crate::config::effective::diff::{diff, first_key};
 use crate::config::{AdminPlan, LogPlan, Plan};
 use crate::net::TcpOptions;
-use crate::proxy::RulePlan;
-use crate::proxy::http_plan::HttpOptions;
-use crate::upstream::PoolPlan;
+
+/// Maximum number of setting paths reported per rule. Its top-level keys are always complete.
+const MAX_PATHS: usize = 20;
 
 /// What a reload changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -25,37 +24,31 @@ pub(super) struct Changes {
 impl Changes {
     /// From the plan `old` to `new`.
     pub(super) fn between(old: &Plan, new: &Plan) -> Changes {
-        let (before, after) = (by_name(old), by_name(new));
+        let mut diff = diff(old, new);
+        let before: HashSet<_> = rule_names(old).collect();
+        let after: HashSet<_> = rule_names(new).collect();
         let mut rules = Vec::new();
-        for rule in &new.rules {
-            match before.get(&rule.name) {
-                None => rules.push(change("added", rule, Vec::new())),
-                Some(old) => {
-                    let keys = rule_keys(old, rule);
-                    if !keys.is_empty() {
-                        rules.push(change("changed", rule, keys));
-                    }
-                }
+        for name in rule_names(new) {
+            if !before.contains(name) {
+                rules.push(change("added", name, Vec::new()));
+            } else if let Some(paths) = diff.rules.remove(name) {
+                rules.push(change("changed", name, paths));
             }
         }
-        let gone = old.rules.iter().filter(|rule| !after.contains_key(&rule.name));
-        rules.extend(gone.map(|rule| change("removed", rule, Vec::new())));
-        let keys = [
-            ("shutdown_timeout", old.shutdown_timeout != new.shutdown_timeout),
-            ("drain_delay", old.drain_delay != new.drain_delay),
-            ("log.level", old.log.level != new.log.level),
-            ("access_log", old.access_log != new.access_log),
-            ("trusted_proxies", old.trusted_proxies != new.trusted_proxies),
-            ("tcp", old.tcp != new.tcp),
-            ("admin.token_file", changed_token(&old.admin, &new.admin)),
-        ];
-        Changes { rules, keys: names(&keys) }
+        let removed = rule_names(old).filter(|name| !after.contains(name));
+        rules.extend(removed.map(|name| change("removed", name, Vec::new())));
+        let mut keys: Vec<_> = diff.global.iter().map(|path| global_key(path).to_owned()).collect();
+        keys.dedup();
+        // The order affects only the digest, so it is reported only if no rule has changed.
+        if rules.is_empty() && !rule_names(old).eq(rule_names(new)) {
+            keys.push("rules (order)".to_owned());
+        }
+        Changes { rules, keys }
     }
-}
 
-/// Whether both have a token, and not the same one.
-fn changed_token(old: &AdminPlan, new: &AdminPlan) -> bool {
-    old.token.as_ref().zip(new.token.as_ref()).is_some_and(|(old, new)| old != new)
+    pub(super) fn is_empty(&self) -> bool {
+        self.rules.is_empty() && self.keys.is_empty()
+    }
 }
 
 /// The keys of `new` that a node which was started with `boot` applies only when it restarts.
@@ -83,123 +76,30 @@ pub(super) fn waiting_for_restart(boot: &Plan, new: &Plan) -> Vec<String> {
     keys
 }
 
-fn by_name(plan: &Plan) -> HashMap<&RuleName, &RulePlan> {
-    plan.rules.iter().map(|rule| (&rule.name, rule)).collect()
+fn rule_names(plan: &Plan) -> impl Iterator<Item = &RuleName> {
+    plan.rules.iter().map(|rule| &rule.name)
 }
 
-fn change(what: &str, rule: &RulePlan, keys: Vec<String>) -> RuleChange {
-    RuleChange { rule: rule.name.to_string(), change: what.to_owned(), keys }
+fn change(what: &str, rule: &RuleName, mut paths: Vec<String>) -> RuleChange {
+    let mut keys: Vec<_> = paths.iter().map(|path| first_key(path).to_owned()).collect();
+    keys.dedup();
+    paths.truncate(MAX_PATHS);
+    RuleChange { rule: rule.to_string(), change: what.to_owned(), keys, paths }
+}
+
+/// The name under which a global setting is reported. Sections in which some keys need a restart
+/// are reported per key, as in [`waiting_for_restart`].
+fn global_key(path: &str) -> &str {
+    match path.split_once('.') {
+        Some((section @ ("log" | "admin" | "cluster"), rest)) => {
+            &path[..section.len() + 1 + first_key(rest).len()]
+        }
+        _ => first_key(path),
+    }
 }
 
 fn names(keys: &[(&str, bool)]) -> Vec<String> {
     keys.iter().filter(|(_, differs)| *differs).map(|(key, _)| (*key).to_owned()).collect()
-}
-
-/// The keys of a rule that differ. Taken apart field by field, so that a new one is not forgotten.
-fn rule_keys(old: &RulePlan, new: &RulePlan) -> Vec<String> {
-    // What `tcp:` and `trusted_proxies:` change is no change of the rule.
-    let mut old = old.clone();
-    pools_mut(&mut old).for_each(|pool| pool.tcp = new.pool.tcp);
-    if let (Some(old), Some(new)) = (&mut old.http, &new.http) {
-        old.trusted_proxies.clone_from(&new.trusted_proxies);
-    }
-    let RulePlan {
-        name: _,
-        listen,
-        pool,
-        idle_timeout,
-        rate_limit,
-        caps,
-        bandwidth,
-        access,
-        proxy_from,
-        tls,
-        authorization,
-        http,
-    } = &old;
-    let sticky = |rule: &RulePlan| rule.http.as_ref().map(|http| http.options.sticky.clone());
-    let auth = |rule: &RulePlan| rule.http.as_ref().and_then(|http| http.options.auth.clone());
-    let compression =
-        |rule: &RulePlan| rule.http.as_ref().and_then(|http| http.options.compression.clone());
-    let options = |rule: &RulePlan| {
-        let http = rule.http.as_ref();
-        http.map(|http| HttpOptions {
-            sticky: None,
-            auth: None,
-            compression: None,
-            ..http.options.clone()
-        })
-    };
-    let limits = |rule: &RulePlan| rule.http.as_ref().map(|http| http.rate_limits.clone());
-    let http_changed = options(&old) != options(new) || pool.protocol != new.pool.protocol;
-    let routes = |rule: &RulePlan| rule.http.as_ref().map(|http| http.routes.clone());
-    let proxy = proxy_from.is_some() != new.proxy_from.is_some();
-    let mut keys = names(&[
-        ("listen", *listen != new.listen),
-        ("protocol", http.is_some() != new.http.is_some()),
-        ("routes", routes(&old) != routes(new)),
-        ("http", http_changed),
-        ("sticky", sticky(&old) != sticky(new)),
-        ("idle_timeout", *idle_timeout != new.idle_timeout),
-        ("rate_limit", *rate_limit != new.rate_limit || limits(&old) != limits(new)),
-        ("connection_limit", *caps != new.caps),
-        ("bandwidth_limit", *bandwidth != new.bandwidth),
-        ("access", *access != new.access),
-        ("proxy_protocol", proxy || pool.send_proxy != new.pool.send_proxy),
-        ("tls", *tls != new.tls),
-        ("authorization", *authorization != new.authorization),
-        ("auth", auth(&old) != auth(new)),
-        ("compression", compression(&old) != compression(new)),
-    ]);
-    keys.extend(pool_keys(pool, &new.pool));
-    keys
-}
-
-fn pool_keys(old: &PoolPlan, new: &PoolPlan) -> Vec<String> {
-    let PoolPlan {
-        rule: _,
-        backends,
-        policy,
-        check,
-        on_down,
-        outlier,
-        breaker,
-        panic_threshold,
-        slow_start,
-        connect_timeout,
-        connect_attempts,
-        connection_limit,
-        adaptive,
-        shared_caps,
-        queue,
-        // Are in the rule's own section as well.
-        bandwidth: _,
-        shared_bandwidth: _,
-        send_proxy: _,
-        // Is in `http`.
-        protocol: _,
-        tls,
-        tcp: _,
-    } = old;
-    let caps = *connection_limit != new.connection_limit
-        || *shared_caps != new.shared_caps
-        || *adaptive != new.adaptive;
-    // Its default depends on the policy.
-    let of_policy = policy.counts_load() != new.policy.counts_load();
-    names(&[
-        ("backends", *backends != new.backends),
-        ("balance", *policy != new.policy),
-        ("health_check", *check != new.check || *on_down != new.on_down),
-        ("outlier", *outlier != new.outlier),
-        ("circuit_breaker", *breaker != new.breaker),
-        ("panic_threshold", *panic_threshold != new.panic_threshold),
-        ("slow_start", *slow_start != new.slow_start && !of_policy),
-        ("connect_timeout", *connect_timeout != new.connect_timeout),
-        ("connect_attempts", *connect_attempts != new.connect_attempts),
-        ("backend_connection_limit", caps),
-        ("backend_queue", *queue != new.queue),
-        ("backend_tls", *tls != new.tls),
-    ])
 }
 
 fn cluster_keys(old: &ClusterPlan, new: &ClusterPlan) -> Vec<String> {
@@ -272,6 +172,42 @@ mod tests {
         ];
         assert_eq!(told(&old, &new), (rules.map(str::to_owned).into(), vec![]));
         assert_eq!(told(&old, &old), (vec![], vec![]));
+    }
+
+    #[test]
+    fn http_settings_are_reported_by_key_and_path() {
+        let file =
+            |more: &str| format!("rules:\n{}", rule("a", 1, &format!(", protocol: http{more}")));
+        let route = |attempts: u32| {
+            format!(
+                ", routes: [{{ match: {{ path: /a }}, backends: [\"b:1\"], retries: {{ attempts: {attempts} }} }}]"
+            )
+        };
+        let forward = |host: &str| format!(", auth: {{ forward: \"http://{host}/\" }}");
+        for (old, new, path) in [
+            ("", ", request_headers: { set: { X-A: b } }", "request_headers"),
+            (", response_headers: { add: { a: b } }", "", "response_headers"),
+            ("", ", strip_prefix: /api", "strip_prefix"),
+            ("", ", retries: {}", "retries"),
+            ("", ", http: { max_body: 1MiB }", "http.max_body"),
+            (", balance: leastconn", ", balance: leastconn, slow_start: 0s", "slow_start"),
+            (", idle_timeout: 60s", ", idle_timeout: 1m, connect_attempts: 5", "connect_attempts"),
+            (&route(2), &route(3), "routes[0].retries.attempts"),
+            (&forward("auth"), &forward("auth:80"), "auth.forward"),
+        ] {
+            let changes = Changes::between(&plan(&file(old)), &plan(&file(new)));
+            let [change] = &*changes.rules else { panic!("{path}: {changes:?}") };
+            assert_eq!(change.paths, [path]);
+            assert_eq!(change.keys, [first_key(path)]);
+        }
+    }
+
+    #[test]
+    fn reordered_rules_are_a_change_and_another_spelling_is_not() {
+        let (a, b) = (rule("a", 1, ", idle_timeout: 60s"), rule("b", 2, ""));
+        let old = format!("rules:\n{a}{b}");
+        assert_eq!(told(&old, &format!("rules:\n{b}{a}")).1, ["rules (order)"]);
+        assert_eq!(told(&old, &old.replace("60s", "1m")), (vec![], vec![]));
     }
 
     #[test]

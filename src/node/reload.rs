@@ -71,10 +71,15 @@ impl Node {
                     format!("{} has a good configuration again, the one that it runs", self.name);
                 self.tell(EventKind::ConfigReloaded, text);
             }
-            self.reload_status.applied(&plan.digest, None);
+            // A referenced file may have changed and already have been applied by its watcher.
+            let changes = Some(Changes::between(&self.plan(), &plan)).filter(|it| !it.is_empty());
+            match &changes {
+                Some(changes) => log_changes(changes),
+                None => tracing::info!("reload: nothing has changed"),
+            }
+            self.reload_status.applied(&plan.digest, changes);
             // It may be written otherwise, with the same meaning.
             self.plan.store(Arc::new(plan));
-            tracing::info!("reload: nothing has changed");
             return Reload::Unchanged;
         }
         log_warnings(&warnings, path);
@@ -82,20 +87,12 @@ impl Node {
         if !keys.is_empty() {
             tracing::warn!(keys = keys.join(", "), "changed keys that wait for a restart");
         }
-        let changes = Changes::between(&self.plan(), &plan);
+        let mut changes = Changes::between(&self.plan(), &plan);
+        changes.keys.retain(|key| !keys.contains(key));
         let digest = plan.digest.clone();
         match self.apply_plan(plan).await {
             Ok(()) => {
-                for change in changes.rules.iter().take(MOST_LOGGED) {
-                    tracing::info!("reload: {change}");
-                }
-                let more = changes.rules.len().saturating_sub(MOST_LOGGED);
-                if more > 0 {
-                    tracing::info!("reload: {more} more rules added, changed or removed");
-                }
-                if !changes.keys.is_empty() {
-                    tracing::info!("reload: {} changed", changes.keys.join(", "));
-                }
+                log_changes(&changes);
                 let what = match changes.rules.len() {
                     0 if !changes.keys.is_empty() => format!("{} changed", changes.keys.join(", ")),
                     0 if keys.is_empty() => "files that it names changed".to_owned(),
@@ -268,4 +265,17 @@ impl Node {
 /// Logs each fault as a record of its own: both are one line.
 fn log_each(what: &str, faults: &str) {
     faults.lines().for_each(|fault| tracing::error!("{what}: {fault}"));
+}
+
+fn log_changes(changes: &Changes) {
+    for change in changes.rules.iter().take(MOST_LOGGED) {
+        tracing::info!("reload: {change}");
+    }
+    let more = changes.rules.len().saturating_sub(MOST_LOGGED);
+    if more > 0 {
+        tracing::info!("reload: {more} more rules added, changed or removed");
+    }
+    if !changes.keys.is_empty() {
+        tracing::info!("reload: {} changed", changes.keys.join(", "));
+    }
 }

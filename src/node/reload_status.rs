@@ -1,6 +1,8 @@
 //! The results of reloads, as `status` and the metrics show them.
 
-use std::sync::atomic::{AtomicU64, Ordering::AcqRel, Ordering::Acquire, Ordering::Relaxed};
+use std::sync::atomic::{
+    AtomicBool, AtomicU64, Ordering::AcqRel, Ordering::Acquire, Ordering::Relaxed,
+};
 
 use arc_swap::ArcSwap;
 
@@ -20,6 +22,8 @@ pub(super) struct ReloadStatus {
     begun: AtomicU64,
     /// The last one that somebody asked for and waits for.
     asked: AtomicU64,
+    /// Whether the last change has not been reported to any `tidegate reload` yet.
+    unreported: AtomicBool,
     applied: AtomicU64,
     refused: AtomicU64,
 }
@@ -33,6 +37,7 @@ impl ReloadStatus {
             loaded_ms: AtomicU64::new(ms),
             begun: AtomicU64::new(0),
             asked: AtomicU64::new(0),
+            unreported: AtomicBool::new(false),
             applied: AtomicU64::new(0),
             refused: AtomicU64::new(0),
         }
@@ -63,11 +68,13 @@ impl ReloadStatus {
     pub(super) fn applied(&self, digest: &str, changes: Option<Changes>) {
         let ms = time::unix_ms();
         let mut status = good(digest, ms);
+        // A request that arrives during a reload is served by the next one.
+        let requested = self.asked.load(Acquire) == self.begun.load(Acquire);
         match changes {
             Some(changes) => {
                 self.loaded_ms.store(ms, Relaxed);
                 (status.changed_rules, status.changed_keys) = (changes.rules, changes.keys);
-                status.noticed = self.asked.load(Acquire) < self.begun.load(Acquire);
+                status.noticed = !requested;
             }
             None => {
                 let before = self.status.load();
@@ -76,9 +83,10 @@ impl ReloadStatus {
                 status.changed_keys.clone_from(&before.changed_keys);
                 status.unchanged = true;
                 // Whoever has saved the file and asks for a reload is told what it did, once.
-                status.noticed = before.noticed && !before.unchanged;
+                status.noticed = self.unreported.load(Relaxed);
             }
         }
+        self.unreported.store(status.noticed && !requested, Relaxed);
         self.over(status);
         self.applied.fetch_add(1, AcqRel);
     }
@@ -229,10 +237,26 @@ mod tests {
         };
         let changes = || Some(Changes { rules: Vec::new(), keys: vec!["drain_delay".into()] });
         assert_eq!(reload(changes()), (false, true));
+        // The file is saved again without a change.
         assert_eq!(reload(None), (true, true));
+        reload_status.ask();
+        assert_eq!(reload(None), (true, true));
+        reload_status.ask();
         assert_eq!(reload(None), (true, false));
         reload_status.ask();
         assert_eq!(reload(changes()), (false, false));
         assert_eq!(reload(None), (true, false));
+    }
+
+    #[test]
+    fn a_request_during_an_automatic_reload_gets_its_changes() {
+        let reload_status = ReloadStatus::begin("a");
+        reload_status.reading();
+        let requested = reload_status.ask();
+        reload_status.applied("b", Some(Changes { rules: Vec::new(), keys: vec!["tcp".into()] }));
+        reload_status.reading();
+        reload_status.applied("b", None);
+        let status = reload_status.status().after(requested);
+        assert!(status.noticed && status.changed_keys == ["tcp"], "{status:?}");
     }
 }

@@ -177,6 +177,9 @@ pub struct RuleChange {
     pub change: String,
     /// The keys that changed.
     pub keys: Vec<String>,
+    /// The full path of each changed setting within the rule, such as `routes[0].retries.attempts`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub paths: Vec<String>,
 }
 
 impl fmt::Display for RuleChange {

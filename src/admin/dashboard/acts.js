@@ -49,7 +49,8 @@ function changes(config) {
   const keys = known || !config.changed_keys.length ? [] : [`Changed: ${config.changed_keys.join(", ")}`];
   const waits = config.waits_for_restart.length ? [`Waits for a restart: ${config.waits_for_restart.join(", ")}`] : [];
   const all = [...rules, ...keys, ...waits];
-  return rules.length + keys.length || (waits.length && !config.unchanged) ? all : ["Nothing has changed: the node runs what its file says.", ...waits];
+  if (known) return ["Nothing has changed: the node runs what its file says.", ...waits];
+  return all.length ? all : ["The changed configuration was applied."];
 }
 
 /**

@@ -16,16 +16,25 @@ const JUST: Duration = Duration::from_secs(10);
 pub fn reloaded(config: &ConfigStatus) -> String {
     let mut text = format!("the configuration is good and runs: {}\n", digest(&config.digest));
     // A node sees a changed file by itself, and may have been quicker than the command.
-    let changes = if config.unchanged && !config.noticed { Vec::new() } else { changes(config) };
-    if changes.is_empty() && (config.unchanged || config.waits_for_restart.is_empty()) {
+    let changes = changes(config);
+    if config.unchanged && !config.noticed {
         text += "nothing has changed\n";
-        for change in self::changes(config).iter().filter(|_| just_changed(config)) {
+        for change in changes.iter().filter(|_| just_changed(config)) {
             let change = truncate(change, usize::MAX);
             text += &format!("a reload just before has taken the file: {change}\n");
         }
-    }
-    for change in changes {
-        text += &format!("last change: {}\n", truncate(&change, usize::MAX));
+    } else if changes.is_empty() && config.waits_for_restart.is_empty() {
+        // Older versions do not name every change.
+        text += "the changed configuration was applied\n";
+    } else {
+        let mut rules = config.changed_rules.iter().take(MOST_CHANGES);
+        for change in &changes {
+            text += &format!("last change: {}\n", truncate(change, usize::MAX));
+            let detailed = rules.next().filter(|rule| rule.paths != rule.keys);
+            for path in detailed.iter().flat_map(|rule| &rule.paths) {
+                text += &format!("  {}\n", truncate(path, usize::MAX));
+            }
+        }
     }
     if !config.waits_for_restart.is_empty() {
         let keys = config.waits_for_restart.join(", ");
@@ -55,6 +64,25 @@ pub(super) fn changes(config: &ConfigStatus) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::admin::api_types::RuleChange;
+
+    #[test]
+    fn an_applied_change_is_never_reported_as_no_change() {
+        let mut config = ConfigStatus { ok: true, ..ConfigStatus::default() };
+        assert!(reloaded(&config).ends_with("\nthe changed configuration was applied\n"));
+        // The file watcher was faster, and only a key that needs a restart has changed.
+        (config.unchanged, config.noticed) = (true, true);
+        config.waits_for_restart = vec!["workers".into()];
+        assert!(!reloaded(&config).contains("nothing"), "{}", reloaded(&config));
+        config.changed_rules = vec![RuleChange {
+            rule: "web".into(),
+            change: "changed".into(),
+            keys: vec!["routes".into()],
+            paths: vec!["routes[0].auth".into()],
+        }];
+        let lines = "\nlast change: rule web changed (routes)\n  routes[0].auth\n";
+        assert!(reloaded(&config).contains(lines), "{}", reloaded(&config));
+    }
 
     #[test]
     fn who_asks_just_after_another_hears_what_that_reload_did() {

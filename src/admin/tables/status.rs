@@ -199,6 +199,7 @@ state          /var/lib/tidegate, NOT WRITTEN: no space left
             rule: rule.into(),
             change: change.into(),
             keys: keys.iter().map(|key| (*key).to_owned()).collect(),
+            paths: Vec::new(),
         };
         view.config.changed_rules = vec![
             change("api", "added", &[]),

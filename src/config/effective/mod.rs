@@ -2,6 +2,7 @@
 //! without secrets. It is made from the text again whenever somebody asks, and can be read as a
 //! configuration that means the same.
 
+pub mod diff;
 mod fill;
 mod hidden;
 mod overridden;

@@ -55,17 +55,37 @@ cluster.profile cluster.accept_plaintext_until
 ";
 
 /// A key, and the text of a file before and after its value.
-struct Place {
-    key: &'static Key,
-    field: String,
+pub(super) struct Place {
+    pub(super) key: &'static Key,
+    pub(super) field: String,
     before: String,
     after: String,
 }
 
 impl Place {
+    /// A file that sets only this key.
+    pub(super) fn file(&self, value: &str) -> String {
+        format!("{}{value}{}", self.before, self.after)
+    }
+
+    /// The type of the key's value, or of its items if it is a list.
+    pub(super) fn item_kind(&self) -> &'static Kind {
+        let (Presence::Optional(kind)
+        | Presence::Guard(kind, _)
+        | Presence::Required(kind)
+        | Presence::Listed(kind, _)) = &self.key.presence
+        else {
+            panic!("{} has no value", self.field)
+        };
+        match kind {
+            Kind::List(item) | Kind::NonEmptyList(item) | Kind::OneOrMore(item) => item,
+            kind => kind,
+        }
+    }
+
     /// The faults of the key when the file holds nothing else.
-    fn reported(&self, value: &str) -> Vec<Fault> {
-        let text = format!("{}{value}{}", self.before, self.after);
+    pub(super) fn reported(&self, value: &str) -> Vec<Fault> {
+        let text = self.file(value);
         let (_, _, mut faults) =
             schema_check::check(&yaml::read(&text).unwrap(), schema::FILE, Vec::new());
         faults.retain(|fault| fault.field == self.field);
@@ -73,7 +93,7 @@ impl Place {
     }
 
     /// The name in `UNGUARDED`.
-    fn name(&self) -> String {
+    pub(super) fn name(&self) -> String {
         let name = self.field.replace("rules", "rule").replace("[0]", "");
         // What a route has like its rule stands here once.
         name.replace("rule.routes.groups.backends.", "rule.backends.")
@@ -82,7 +102,7 @@ impl Place {
 }
 
 /// Every key that may be written.
-fn positions() -> Vec<Place> {
+pub(super) fn positions() -> Vec<Place> {
     fn below(kind: &'static Kind) -> Option<(&'static [Key], [&'static str; 3])> {
         match kind {
             Kind::List(item) | Kind::NonEmptyList(item) | Kind::OneOrMore(item) => {

@@ -1,0 +1,204 @@
+//! The differences between two configurations, found by comparing their parsed settings and the
+//! contents of the files they reference. A new key needs no code here.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::path::{Path, PathBuf};
+
+use serde::Serialize;
+use serde_json::Value;
+
+use crate::base::RuleName;
+use crate::config::file::{Clean, File};
+use crate::config::plan::Plan;
+use crate::config::schema::walk::{for_each_text, join};
+use crate::config::schema::{self, Kind};
+use crate::config::written::{ContentHash, Written};
+use crate::config::{joined, schema_check, variables};
+
+/// The paths of the settings that differ. Added and removed rules are not included.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Diff {
+    /// Settings outside the rules, in schema order: `tcp.keepalive.idle`.
+    pub global: Vec<String>,
+    /// Settings of each changed rule, relative to the rule and in the order in which the new file
+    /// has its keys: `routes[0].retries.attempts`.
+    pub rules: HashMap<RuleName, Vec<String>>,
+}
+
+/// Compares two loaded configurations. Different spellings of a value (`60s`, `1m`) are equal.
+pub fn diff(old: &Plan, new: &Plan) -> Diff {
+    let same_plan = old == new;
+    if same_plan && old.written.has_same_input(&new.written) {
+        return Diff::default();
+    }
+    let (Some(before), Some(after)) = (Parsed::of(&old.written), Parsed::of(&new.written)) else {
+        return Diff::default();
+    };
+    let indexes: HashMap<_, _> =
+        old.rules.iter().enumerate().map(|(i, rule)| (&rule.name, i)).collect();
+    let rules = new.rules.iter().enumerate();
+    let rules: Vec<_> =
+        rules.filter_map(|(i, rule)| Some((&rule.name, *indexes.get(&rule.name)?, i))).collect();
+    if same_plan {
+        // Some files are outside the plan, such as the gossip keys.
+        return compare(&before, &after, &rules, Basis::FilesOnly);
+    }
+    let diff = compare(&before, &after, &rules, Basis::Canonical);
+    let same_rules = rules.len() == old.rules.len() && rules.len() == new.rules.len();
+    if same_rules && diff == Diff::default() {
+        // The canonical form drops a few details that matter, such as a URL's default port.
+        return compare(&before, &after, &rules, Basis::Written);
+    }
+    diff
+}
+
+/// The form in which settings are compared. Referenced files are always compared.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::config) enum Basis {
+    FilesOnly,
+    /// With defaults filled in and each value in one spelling.
+    Canonical,
+    Written,
+}
+
+/// A rule's name and its indexes in the old and the new configuration.
+pub(in crate::config) type RulePair<'a> = (&'a RuleName, usize, usize);
+
+/// Referenced files by field: the absolute path, and the content hash if the file is read.
+type Files = BTreeMap<String, (PathBuf, Option<ContentHash>)>;
+
+/// One side of a comparison.
+pub(in crate::config) struct Parsed {
+    file: File,
+    /// By rule index; `None` for files outside the rules.
+    files: HashMap<Option<usize>, Files>,
+}
+
+impl Parsed {
+    /// Parses the text again, which is cheaper than keeping the tree in memory between reloads.
+    pub(in crate::config) fn of(written: &Written) -> Option<Parsed> {
+        let (mut tree, names) = joined::parse(written.source.texts()).ok()?;
+        variables::fill(&mut tree, &|name| written.source.variable(name));
+        let (clean, ..) = schema_check::check(&tree, schema::FILE, names);
+        let mut files: HashMap<_, Files> = HashMap::new();
+        for_each_text(&clean, |value| {
+            if matches!(value.kind, Kind::Path) {
+                let (rule, field) = split_rule(value.field);
+                let file = written.referenced_file(Path::new(value.text));
+                files.entry(rule).or_default().insert(field.to_owned(), file);
+            }
+        });
+        Some(Parsed { file: File::take(clean).ok()?, files })
+    }
+
+    fn global_settings(&self, basis: Basis) -> Value {
+        let mut settings = match basis {
+            Basis::FilesOnly => Value::Null,
+            Basis::Canonical => json(&self.file.without_rules()),
+            Basis::Written => json(&self.file.written),
+        };
+        if let Some(settings) = settings.as_object_mut() {
+            settings.remove("rules");
+        }
+        settings
+    }
+
+    fn written_rule(&self, index: usize) -> &Clean {
+        &self.file.written["rules"][index]
+    }
+
+    fn rule_settings(&self, index: usize, basis: Basis) -> Value {
+        match basis {
+            Basis::FilesOnly => Value::Null,
+            Basis::Written => json(self.written_rule(index)),
+            Basis::Canonical => {
+                let mut settings = json(&self.file.rules.get(index));
+                // Its effective default depends on `balance`, so writing `0s` is a change.
+                if let Some(settings) = settings.as_object_mut()
+                    && self.written_rule(index).get("slow_start").is_none()
+                {
+                    settings.remove("slow_start");
+                }
+                settings
+            }
+        }
+    }
+}
+
+pub(in crate::config) fn compare(
+    old: &Parsed,
+    new: &Parsed,
+    rules: &[RulePair<'_>],
+    basis: Basis,
+) -> Diff {
+    let mut diff = Diff::default();
+    changed_values(&old.global_settings(basis), &new.global_settings(basis), "", &mut diff.global);
+    changed_files(old.files.get(&None), new.files.get(&None), &mut diff.global);
+    diff.global.sort_by_key(|path| schema::FILE.iter().position(|key| key.name == first_key(path)));
+    for &(name, before, after) in rules {
+        let mut paths = Vec::new();
+        if old.written_rule(before) != new.written_rule(after) {
+            let (old, new) = (old.rule_settings(before, basis), new.rule_settings(after, basis));
+            changed_values(&old, &new, "", &mut paths);
+        }
+        changed_files(old.files.get(&Some(before)), new.files.get(&Some(after)), &mut paths);
+        let keys = || new.written_rule(after).as_mapping().into_iter().flat_map(|rule| rule.keys());
+        paths.sort_by_key(|path| {
+            keys().position(|key| key.as_str() == Some(first_key(path))).unwrap_or(usize::MAX)
+        });
+        if !paths.is_empty() {
+            diff.rules.insert(name.clone(), paths);
+        }
+    }
+    diff
+}
+
+/// The first key of a path: `routes` for `routes[0].auth`.
+pub fn first_key(path: &str) -> &str {
+    path.split(['.', '[']).next().unwrap_or(path)
+}
+
+/// Appends the most specific paths at which the values differ. A missing key equals null.
+fn changed_values(old: &Value, new: &Value, path: &str, paths: &mut Vec<String>) {
+    match (old, new) {
+        (Value::Object(before), Value::Object(after)) => {
+            for key in before.keys().chain(after.keys()).collect::<BTreeSet<_>>() {
+                changed_values(&old[key], &new[key], &join(path, key), paths);
+            }
+        }
+        (Value::Array(before), Value::Array(after)) if before.len() == after.len() => {
+            for (i, (old, new)) in before.iter().zip(after).enumerate() {
+                changed_values(old, new, &format!("{path}[{i}]"), paths);
+            }
+        }
+        _ if old != new => paths.push(path.to_owned()),
+        _ => {}
+    }
+}
+
+/// Appends the fields whose file has another path or content, unless `paths` already covers them.
+fn changed_files(old: Option<&Files>, new: Option<&Files>, paths: &mut Vec<String>) {
+    let none = Files::new();
+    let (old, new) = (old.unwrap_or(&none), new.unwrap_or(&none));
+    let reported: HashSet<String> = paths.iter().cloned().collect();
+    let is_covered = |field: &str| {
+        let mut parents = field.match_indices(['.', '[']).map(|(end, _)| &field[..end]);
+        reported.contains(field) || parents.any(|parent| reported.contains(parent))
+    };
+    let fields: BTreeSet<_> = old.keys().chain(new.keys()).collect();
+    let changed = fields.into_iter().filter(|field| old.get(*field) != new.get(*field));
+    paths.extend(changed.filter(|field| !is_covered(field)).cloned());
+}
+
+/// Splits `rules[3].tls.cert` into the rule's index and the rest.
+fn split_rule(field: &str) -> (Option<usize>, &str) {
+    match field.strip_prefix("rules[").and_then(|rest| rest.split_once("].")) {
+        Some((index, rest)) => (index.parse().ok(), rest),
+        None => (None, field),
+    }
+}
+
+fn json(value: &impl Serialize) -> Value {
+    // Configurations contain only values that JSON can represent.
+    serde_json::to_value(value).unwrap_or(Value::Null)
+}

@@ -1,0 +1,79 @@
+//! Visits the text values of a checked configuration together with their schema types.
+
+use super::{FILE, Key, Kind, Presence};
+use crate::config::file::Clean;
+
+/// One text value.
+pub(in crate::config) struct TextValue<'a> {
+    /// Its location, as errors name it: `rules[0].request_headers.set.Host`.
+    pub(in crate::config) field: &'a str,
+    /// The schema keys that lead to it: `["rules", "request_headers", "set"]`.
+    pub(in crate::config) keys: &'a [&'static str],
+    pub(in crate::config) kind: &'static Kind,
+    pub(in crate::config) text: &'a str,
+}
+
+/// Calls `visit` for each text in `file`, in schema order.
+pub(in crate::config) fn for_each_text(file: &Clean, mut visit: impl FnMut(TextValue<'_>)) {
+    Walker { keys: Vec::new(), visit: &mut visit }.section(FILE, file, "");
+}
+
+struct Walker<'v> {
+    keys: Vec<&'static str>,
+    visit: &'v mut dyn FnMut(TextValue<'_>),
+}
+
+impl Walker<'_> {
+    fn section(&mut self, keys: &'static [Key], section: &Clean, field: &str) {
+        for key in keys {
+            let (Presence::Optional(kind)
+            | Presence::Guard(kind, _)
+            | Presence::Required(kind)
+            | Presence::Listed(kind, _)) = &key.presence
+            else {
+                continue;
+            };
+            if let Some(value) = section.get(key.name) {
+                self.keys.push(key.name);
+                self.value(kind, value, &join(field, key.name));
+                self.keys.pop();
+            }
+        }
+    }
+
+    fn value(&mut self, kind: &'static Kind, value: &Clean, field: &str) {
+        match (kind, value) {
+            (_, Clean::String(text)) => {
+                (self.visit)(TextValue { field, keys: &self.keys, kind, text });
+            }
+            (_, Clean::Sequence(items)) => {
+                let kind = match kind {
+                    Kind::List(item) | Kind::NonEmptyList(item) | Kind::OneOrMore(item) => *item,
+                    _ => kind,
+                };
+                for (i, item) in items.iter().enumerate() {
+                    self.value(kind, item, &format!("{field}[{i}]"));
+                }
+            }
+            (
+                Kind::Section(keys)
+                | Kind::AnyOf(_, keys)
+                | Kind::Shorthand(keys)
+                | Kind::TextOr(_, keys),
+                _,
+            ) => self.section(keys, value, field),
+            (_, Clean::Mapping(entries)) => {
+                let kind = if let Kind::Map(_, item) = kind { *item } else { kind };
+                for (name, value) in entries {
+                    self.value(kind, value, &join(field, name.as_str().unwrap_or_default()));
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+/// The field of `key` within `field`.
+pub(in crate::config) fn join(field: &str, key: &str) -> String {
+    if field.is_empty() { key.to_owned() } else { format!("{field}.{key}") }
+}
