@@ -262,6 +262,21 @@ const BALANCE: Kind = Words(&[
     Alias("least_conn", "least_connections"),
     Alias("leastconn", "least_connections"),
     Alias("ip_hash", "consistent_hash"),
+    // HAProxy.
+    Alias("static_rr", "weighted_round_robin"),
+    Alias("source", "consistent_hash"),
+    Alias("random(1)", "random"),
+    Alias("random(2)", "power_of_two"),
+    // nginx. Hashes of anything but the client address are configured with `sticky`.
+    Alias("hash", "consistent_hash"),
+    Alias("hash $remote_addr", "consistent_hash"),
+    Alias("hash $remote_addr consistent", "consistent_hash"),
+    Alias("hash $binary_remote_addr", "consistent_hash"),
+    Alias("hash $binary_remote_addr consistent", "consistent_hash"),
+    Alias("random two", "power_of_two"),
+    Alias("random two least_conn", "power_of_two"),
+    Alias("least_time", "peak_ewma"),
+    Alias("least_time header", "peak_ewma"),
 ]);
 const BACKENDS: Kind = List(&Shorthand(BACKEND));
 const BACKEND_LIMIT_KEY: Key = guard(

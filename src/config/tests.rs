@@ -7,6 +7,7 @@ mod checks;
 mod diff;
 mod directory;
 mod faults;
+mod foreign_syntax;
 mod guards;
 mod http;
 mod robust;

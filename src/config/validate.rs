@@ -6,6 +6,7 @@ mod backends;
 mod check;
 mod cluster;
 mod context;
+mod foreign_syntax;
 mod http;
 mod limits;
 mod listeners;
@@ -22,6 +23,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+pub(super) use self::foreign_syntax::nginx_equivalent;
 pub(crate) use self::listeners::is_loop;
 use super::digest::digest;
 use super::fault::{Fault, Problem};
@@ -117,6 +119,7 @@ pub(super) fn plan(file: &File, positions: &Positions, dir: &Path, copies: &Copi
         warned: HashSet::new(),
         system_roots: None,
     };
+    foreign_syntax::check(&file.written, &mut diagnostics);
     let tcp = tcp(&file.tcp);
     let cluster =
         file.cluster.as_ref().map(|cluster| cluster::plan(cluster, dir, &mut diagnostics));

@@ -4,6 +4,7 @@
 use std::ffi::OsString;
 
 use super::fault::Problem;
+use super::validate::nginx_equivalent;
 use super::yaml::{MAX_BYTES, SpannedNode, Value};
 
 /// Returns the value of a variable; `None`: it is not set.
@@ -119,7 +120,13 @@ fn value(
         (Some(empty), None) => Ok(empty),
         (None, None) => Err(Problem::new(
             format!("the variable `{name}` is not set"),
-            format!("set it where tidegate starts, or write `${{{name}:-default}}`"),
+            match nginx_equivalent(name) {
+                Some(ours) => format!(
+                    "set it where tidegate starts; for the nginx variable, write `{ours}` in a \
+                     redirect or header value"
+                ),
+                None => format!("set it where tidegate starts, or write `${{{name}:-default}}`"),
+            },
         )),
     }
 }

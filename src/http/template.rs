@@ -112,7 +112,7 @@ enum Port {
 const WORDS: [&str; 7] = ["scheme", "host", "path", "query", "client", "identity", "request_id"];
 
 /// What other balancers call them.
-const ALIASES: [(&str, &str); 13] = [
+const ALIASES: &[(&str, &str)] = &[
     ("uri", "`{path}{query}`"),
     ("url", "`{scheme}://{host}{path}{query}`"),
     ("request_uri", "`{path}{query}`"),
@@ -126,6 +126,17 @@ const ALIASES: [(&str, &str); 13] = [
     ("remote_addr", "`{client}`"),
     ("user", "`{identity}`"),
     ("id", "`{request_id}`"),
+    ("hostport", "`{host}`"),
+    ("remote_host", "`{client}`"),
+    ("?query", "`{query}`"),
+    ("http.request.scheme", "`{scheme}`"),
+    ("http.request.host", "`{host}`"),
+    ("http.request.hostport", "`{host}`"),
+    ("http.request.uri", "`{path}{query}`"),
+    ("http.request.uri.path", "`{path}`"),
+    ("http.request.uri.query", "`{query}`"),
+    ("http.request.remote.host", "`{client}`"),
+    ("http.request.uuid", "`{request_id}`"),
 ];
 
 impl Template {

@@ -1,0 +1,169 @@
+//! Warnings about other proxies' syntax, and their names for our algorithms.
+
+use super::*;
+
+/// An HTTP rule with one route that has `keys`.
+fn route(keys: &str) -> String {
+    rule(&format!("protocol: http\nroutes: [{{ match: {{ host: a }}, {keys} }}]"))
+}
+
+fn header(value: &str) -> String {
+    rule(&format!("protocol: http\nrequest_headers: {{ set: {{ X-A: '{value}' }} }}"))
+}
+
+#[track_caller]
+fn only_warning(text: &str) -> Fault {
+    let mut warnings = good(text).warnings;
+    assert_eq!(warnings.len(), 1, "{warnings:?} for\n{text}");
+    warnings.remove(0)
+}
+
+#[test]
+fn a_template_gets_its_translation_and_the_translation_is_clean() {
+    let redirect: fn(&str) -> String = |to| route(&format!("redirect: '{to}'"));
+    for (file, theirs, ours) in [
+        (redirect, "https://$host$request_uri", "https://{host}{path}{query}"),
+        (redirect, "/new$uri$is_args$args", "/new{path}{query}"),
+        (redirect, "https://%[hdr(host)]%[capture.req.uri]", "https://{host}{path}{query}"),
+        (redirect, "https://%REQ(:AUTHORITY)%/", "https://{host}/"),
+        (header, "$remote_addr", "{client}"),
+        (header, "%[src]", "{client}"),
+        (header, "%ci", "{client}"),
+        (header, "%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%", "{client}"),
+        (header, "$scheme://$http_host", "{scheme}://{host}"),
+    ] {
+        assert_eq!(only_warning(&file(theirs)).remedy, format!("write `{ours}` in quotes"));
+        assert_eq!(good(&file(ours)).warnings, []);
+    }
+}
+
+#[test]
+fn invalid_templates_get_their_translation_in_an_error() {
+    for (to, ours) in [
+        ("$scheme://$host$request_uri", "`{scheme}://{host}{path}{query}`"),
+        ("https://{http.request.host}/", "`{host}`"),
+        ("https://${server_name}/", "`{host}`"),
+    ] {
+        let errors = bad(&route(&format!("redirect: '{to}'"))).to_string();
+        assert!(errors.contains(ours), "{errors}");
+    }
+}
+
+#[test]
+fn foreign_syntax_is_found_wherever_it_can_be_written() {
+    let http = |keys: &str| rule(&format!("protocol: http\n{keys}"));
+    let matching = |keys: &str| http(&format!("routes: [{{ match: {{ {keys} }}, respond: 200 }}]"));
+    for (text, field) in [
+        (route("redirect: '/new/$1'"), "redirect.to"),
+        (route(r"redirect: '/new/\1'"), "redirect.to"),
+        (route("redirect: 'https://example.com$new_uri'"), "redirect.to"),
+        (route("respond: { body: 'you are $remote_addr' }"), "respond.body"),
+        (route("respond: { body: 'you are {remote_host}' }"), "respond.body"),
+        (route("respond: { body: '{http.request.host}' }"), "respond.body"),
+        (route("respond: 200, response_headers: { add: { a: $upstream_addr } }"), "add.a"),
+        (header("$proxy_add_x_forwarded_for"), "set.X-A"),
+        (header("Bearer $token"), "set.X-A"),
+        (header("%START_TIME(%s)%"), "set.X-A"),
+        (header("{{ .Request.Host }}"), "set.X-A"),
+        (header("{{ env \"NAME\" }}"), "set.X-A"),
+        (http("strip_prefix: /a\nrewrite_prefix: /b/$1"), "rewrite_prefix"),
+        (http("strip_prefix: /a\nrewrite_prefix: '/b/${1}'"), "rewrite_prefix"),
+        (http("strip_prefix: /a\nrewrite_prefix: '/b{path}'"), "rewrite_prefix"),
+        (http("auth: { forward: 'http://a/?rd=$request_uri' }"), "auth.forward"),
+        (http("health_check: { type: http, host: $host }"), "health_check.host"),
+        (http("sticky: 'header:$http_x_user'"), "sticky.by"),
+        (matching("path: '/users/{id}'"), "match.path"),
+        (matching("path_prefix: /api/(.*)"), "match.path_prefix"),
+        (matching("path_regex: '~* \\.png$'"), "match.path_regex"),
+        (matching("headers: { origin: $host }"), "headers.origin"),
+        (matching("host: _"), "match.host"),
+        (rule("") + "access_log: /var/log/$host.log", "access_log.output"),
+        (rule("") + "cluster: { node_name: '{env.HOSTNAME}' }", "cluster.node_name"),
+    ] {
+        let warning = only_warning(&text);
+        assert!(warning.field.ends_with(field) && warning.line.is_some(), "{warning:?}");
+    }
+}
+
+#[test]
+fn ordinary_values_cause_no_warning() {
+    for text in [
+        header("{scheme}://{host}"),
+        header("{{\"max_age\": 5}}"),
+        header("$2y$10$abcdefgh"),
+        header("pa$sword"),
+        header("100% of $50, é$é%é"),
+        route("redirect: '/caf%C3%A9%20%AB%CD%EF?$top=1&$skip=2'"),
+        route(r#"respond: { body: '{"$schema": "x", "price": "$5"} p {color: red}' }"#),
+        rule("protocol: http\nroutes: [{ match: { path: /odata/$metadata }, respond: 200 }]"),
+        rule("protocol: http\nroutes: [{ match: { path_regex: '^/a{2,3}$' }, respond: 200 }]"),
+        rule("health_check: { type: redis, password: $host }"),
+        rule("health_check: { send: 'GET a\\r\\n', expect: '$1' }"),
+    ] {
+        assert_eq!(good(&text).warnings, [], "{text}");
+    }
+}
+
+#[test]
+fn a_warning_does_not_repeat_a_credential() {
+    for text in [
+        header("$hunter2"),
+        header("hunter2 $host"),
+        route("redirect: 'https://a/$uri?key=hunter2'"),
+        rule("") + "access_log: 'tcp://user:hunter2@logs:514'",
+    ] {
+        let warning = only_warning(&text).in_file("lb.yaml");
+        assert!(!warning.contains("hunter2"), "{warning}");
+    }
+}
+
+#[test]
+fn log_destinations_of_other_proxies_are_not_silently_used_as_file_names() {
+    let file = |output: &str| rule("") + &format!("access_log: {{ output: '{output}' }}");
+    for output in [
+        "syslog",
+        "syslog:server=10.0.0.1",
+        "journald",
+        "udp://logs:514",
+        "udp@10.0.0.1:514",
+        "127.0.0.1:514 local0",
+        "logs.internal:514",
+        "/dev/log",
+        "/dev/log local0",
+        "stdout format raw local0",
+        "/var/log/nginx/access.log main",
+        "|/usr/bin/rotatelogs",
+        "discard",
+        "on",
+        "-",
+    ] {
+        assert_eq!(only_warning(&file(output)).field, "access_log.output");
+    }
+    for output in ["stdout", "STDERR", "off", "/dev/stdout", "./syslog", "syslog.log", "a b.log"] {
+        assert_eq!(good(&file(output)).warnings, [], "{output}");
+    }
+}
+
+#[test]
+fn algorithm_names_of_haproxy_and_nginx_have_the_digest_of_ours() {
+    let digest = |name: &str| good(&rule(&format!("protocol: http\nbalance: {name}"))).plan.digest;
+    for (theirs, ours) in [
+        ("roundrobin", "weighted_round_robin"),
+        ("static-rr", "weighted_round_robin"),
+        ("leastconn", "least_connections"),
+        ("source", "consistent_hash"),
+        ("random(2)", "power_of_two"),
+        ("least_conn", "least_connections"),
+        ("ip_hash", "consistent_hash"),
+        ("hash", "consistent_hash"),
+        ("hash $remote_addr consistent", "consistent_hash"),
+        ("random two least_conn", "power_of_two"),
+        ("least_time", "peak_ewma"),
+    ] {
+        assert_eq!(digest(theirs), digest(ours), "{theirs}");
+    }
+    // These hash something else, so accepting them would change the distribution.
+    for other in ["uri", "hash $request_uri", "first"] {
+        bad(&rule(&format!("balance: {other}")));
+    }
+}

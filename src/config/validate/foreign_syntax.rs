@@ -1,0 +1,157 @@
+//! Warnings about other proxies' syntax in values that tidegate accepts and uses literally.
+
+mod log_output;
+mod placeholders;
+
+use super::Diagnostics;
+use crate::config::fault::{Problem, quote};
+use crate::config::file::Clean;
+use crate::config::schema::Kind;
+use crate::config::schema::walk::{TextValue, for_each_text};
+use crate::http::template::Template;
+
+pub(in crate::config) use placeholders::nginx_equivalent;
+use placeholders::{Context, Placeholder, Syntax};
+
+/// Maximum number of placeholders that one hint lists.
+const MAX_LISTED: usize = 8;
+
+/// Reports at most one warning per value. A redirect that is invalid anyway gets its hint in an
+/// error instead, because warnings are not shown for an invalid configuration.
+pub(super) fn check(file: &Clean, diagnostics: &mut Diagnostics<'_>) {
+    for_each_text(file, |value| {
+        let Some(context) = context(&value) else { return };
+        let problem = placeholder(value.text, context).or_else(|| special_value(&value));
+        let Some(problem) = problem else { return };
+        match context == Context::Redirect && !is_valid_template(value.text, context) {
+            true => diagnostics.fault(value.field, problem.what, problem.remedy),
+            false => diagnostics.warn(value.field, problem.what, problem.remedy),
+        }
+    });
+}
+
+/// `None` for values that are not scanned.
+fn context(value: &TextValue<'_>) -> Option<Context> {
+    Some(match (value.kind, value.keys) {
+        (Kind::Secret(_), _) => return None,
+        (Kind::Path, _) => Context::File,
+        (_, [.., "redirect", "to"]) => Context::Redirect,
+        (_, [.., "request_headers" | "response_headers", "set" | "add"]) => Context::Header,
+        (_, [.., "rewrite_prefix"]) => Context::Rewrite,
+        (_, [.., "match", "path" | "path_prefix"] | [.., "strip_prefix"]) => Context::PathMatch,
+        _ => Context::Literal,
+    })
+}
+
+fn placeholder(text: &str, context: Context) -> Option<Problem> {
+    let found = placeholders::find(text, context);
+    let first = found.first()?;
+    // Report a placeholder that has no equivalent first: it decides how the value is fixed.
+    let shown = found.iter().find(|one| one.equivalent.is_none()).unwrap_or(first);
+    let token = match shown.syntax {
+        // This may be part of a credential that only looks like a variable.
+        Syntax::CustomVariable if context == Context::Header => "a `$name` in the value".to_owned(),
+        _ => quote(&text[shown.range.clone()]),
+    };
+    let what = format!("{token} looks like {}, but is used literally", shown.syntax.description());
+    let hint = match (context, shown.syntax) {
+        (_, Syntax::Capture) => {
+            "regex captures are not supported; use `strip_prefix` and `rewrite_prefix` to change \
+             a path, or `{path}` in a redirect"
+                .to_owned()
+        }
+        (Context::Header, _) if text.contains("$proxy_add_x_forwarded_for") => {
+            "remove this header, because tidegate sets X-Forwarded-For itself".to_owned()
+        }
+        (Context::Redirect | Context::Header, _) => replacement(text, &found, context)
+            .unwrap_or_else(|| {
+                "write a fixed value, or use the placeholders `{scheme}`, `{host}`, `{path}`, \
+                 `{query}`, `{client}`, `{identity}` and `{request_id}`"
+                    .to_owned()
+            }),
+        (Context::Rewrite, _) => {
+            "write only the new prefix; the rest of the path and the query are kept".to_owned()
+        }
+        (Context::PathMatch, _) => {
+            "write a fixed path, or match with `path_prefix` or `path_regex`".to_owned()
+        }
+        (Context::File, _) => {
+            "write a fixed path; an environment variable is written `${NAME}`".to_owned()
+        }
+        (Context::Literal, _) => {
+            "write a fixed value; placeholders work only in `redirect`, `request_headers` and \
+             `response_headers`"
+                .to_owned()
+        }
+    };
+    Some(Problem::new(what, hint))
+}
+
+/// The hint for a template, if every placeholder has an equivalent and the result is valid.
+fn replacement(text: &str, found: &[Placeholder], context: Context) -> Option<String> {
+    let (mut fixed, mut literal, mut end) = (String::new(), String::new(), 0);
+    for one in found {
+        let before = &text[end..one.range.start];
+        literal += before;
+        fixed.extend([before, one.equivalent?]);
+        end = one.range.end;
+    }
+    literal += &text[end..];
+    fixed += &text[end..];
+    if !is_valid_template(&fixed, context) {
+        return None;
+    }
+    // The text around the placeholders is repeated only if it cannot contain a credential.
+    let may_be_secret = match context {
+        Context::Redirect => literal.contains(['@', '=']),
+        _ => literal.contains(char::is_alphanumeric),
+    };
+    let is_printable =
+        fixed.len() <= 200 && fixed.bytes().all(|byte| (b' '..=b'~').contains(&byte));
+    if is_printable && !may_be_secret {
+        return Some(format!("write `{fixed}` in quotes"));
+    }
+    let pairs = found.iter().take(MAX_LISTED).map(|one| {
+        format!("{} with `{}`", quote(&text[one.range.clone()]), one.equivalent.unwrap_or_default())
+    });
+    Some(format!("replace {}", pairs.collect::<Vec<_>>().join(", ")))
+}
+
+fn is_valid_template(text: &str, context: Context) -> bool {
+    match context {
+        Context::Redirect => Template::parse_redirect(text).is_ok(),
+        _ => Template::parse(text).is_ok(),
+    }
+}
+
+/// Values that have a special meaning for the same setting in another proxy.
+fn special_value(value: &TextValue<'_>) -> Option<Problem> {
+    let text = value.text;
+    match value.keys {
+        ["access_log", "output"] => log_output::check(text),
+        [.., "match", "path" | "path_prefix"] | [.., "strip_prefix"] if text.contains('*') => {
+            let key = if value.keys.ends_with(&["strip_prefix"]) { "strip" } else { "path" };
+            let prefix = ["(.*)", ".*", "**", "*"].iter().find_map(|end| text.strip_suffix(end));
+            let prefix = prefix.filter(|prefix| !prefix.contains('*'));
+            let hint = match prefix.map(|prefix| prefix.trim_end_matches('/')) {
+                Some("") => format!("write `{key}_prefix: /`"),
+                Some(prefix) => format!("write {}", quote(&format!("{key}_prefix: {prefix}"))),
+                None => "match with `path_regex`".to_owned(),
+            };
+            Some(Problem::new("`*` is not a wildcard here, and matches only itself", hint))
+        }
+        [.., "path_regex"] if text.starts_with("~ ") || text.starts_with("~* ") => {
+            Some(Problem::new(
+                "`~` looks like an nginx location modifier, but is part of the regex",
+                "remove it; start the regex with `(?i)` to ignore case",
+            ))
+        }
+        [.., "match", "host"] | [.., "certificates" | "routes", "server_name"] if text == "_" => {
+            Some(Problem::new(
+                "`_` looks like nginx's catch-all server name, but matches only that name",
+                "write the real name; requests for other names use the rule's own settings",
+            ))
+        }
+        _ => None,
+    }
+}
