@@ -305,6 +305,11 @@ impl Checker {
                 Presence::NoOp(Kind::Disabled) if !is_disabled(value) => {
                     self.refuse(key_node, &at, unsupported("", "take it out"));
                 }
+                // Version 0.1.0 reserved this key, and accepts anything next to `enabled: false`.
+                Presence::Optional(_) if key.name == "compression" && is_disabled(value) => {
+                    let disabled = [(Clean::from("enabled"), Clean::Bool(false))];
+                    clean.insert(key.name.into(), Clean::Mapping(disabled.into_iter().collect()));
+                }
                 Presence::NoOp(kind) => {
                     self.value(kind, value, &at);
                 }

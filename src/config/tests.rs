@@ -4,6 +4,7 @@
 mod breaker;
 mod certs;
 mod checks;
+mod compatibility;
 mod diff;
 mod directory;
 mod faults;

@@ -45,6 +45,12 @@ fn check_tcp(rule: &file::Rule, context: RuleContext<'_>, diagnostics: &mut Diag
     let limits = || rule.rate_limit.iter().flatten();
     let has = |key: &&&str| diagnostics.positions.has(&context.field(key));
     let mut written: Vec<_> = OF_REQUESTS.iter().filter(has).copied().collect();
+    // A disabled section requests nothing, and has already been dropped from `rule`.
+    written.retain(|key| match *key {
+        "compression" => rule.compression.is_some(),
+        "auth" => rule.auth.is_some(),
+        _ => true,
+    });
     if limits().count() > 1 || limits().any(of_requests) {
         written.push("rate_limit");
     }

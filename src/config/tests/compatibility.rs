@@ -1,0 +1,20 @@
+//! Configurations that version 0.1.0 accepts.
+
+use super::*;
+
+#[test]
+fn disabled_http_sections_are_valid_on_a_tcp_rule() {
+    let digest = good(&rule("")).plan.digest;
+    for section in [
+        "compression: { enabled: false }",
+        "compression: { enabled: False, algorithms: [deflate], level: 5, min_size: 1k }",
+        "compression:",
+        "compression: false",
+        "cache: { enabled: false, size: 1G }",
+        "auth: { enabled: false }",
+    ] {
+        let loaded = good(&rule(section));
+        assert_eq!((&loaded.plan.digest, &loaded.warnings), (&digest, &Vec::new()), "{section}");
+    }
+    assert!(reported(&rule("compression: {}"))[0].contains("a TCP rule does not read requests"));
+}
