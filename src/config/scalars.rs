@@ -14,7 +14,7 @@ pub(super) use self::address::BackendAddress;
 pub(super) use self::escape::unescape;
 pub(super) use self::http::{RepeatedMethod, RetryCause, Statuses};
 pub(super) use self::size::Size;
-pub(super) use self::time::Timestamp;
+pub(super) use self::time::{Timestamp, duration_within};
 
 /// A value that is written as text.
 pub(super) trait ConfigScalar: Sized {

@@ -10,6 +10,7 @@ mod directory;
 mod faults;
 mod foreign_syntax;
 mod guards;
+mod hints;
 mod http;
 mod robust;
 mod spelling;

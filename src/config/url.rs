@@ -51,9 +51,13 @@ impl ConfigScalar for Url {
         }
         let bare = host.ends_with(']') || !host.contains(':');
         let endpoint = match bare {
-            true => Endpoint::parse(&format!("{host}:{port}"))?,
-            false => Endpoint::parse(host)?,
+            true => Endpoint::parse(&format!("{host}:{port}")),
+            false => Endpoint::parse(host),
         };
+        let endpoint = endpoint.map_err(|problem| {
+            let hint = "write a URL such as `http://127.0.0.1:9091` or `http://[::1]:9091`";
+            Problem::new(problem.what, hint)
+        })?;
         let slash = if target.starts_with('/') { "" } else { "/" };
         Ok(Url { tls, endpoint, host: host.to_owned(), target: [slash, target].concat() })
     }

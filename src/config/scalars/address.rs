@@ -1,10 +1,10 @@
 //! Addresses: to listen on, of backends, and of networks.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use ipnet::IpNet;
 
-use super::ConfigScalar;
+use super::{ConfigScalar, is_word};
 use crate::base::{Endpoint, EndpointError, Host};
 use crate::config::fault::{Problem, quote};
 
@@ -28,8 +28,9 @@ impl ConfigScalar for SocketAddr {
             return Ok(addr.into());
         }
         let what = format!("{} is not an address to listen on", quote(text));
-        let remedy = match text.parse::<IpAddr>() {
-            Ok(ip) => format!("add a port: `{}`", SocketAddr::new(ip, 8080)),
+        let remedy = match (with_brackets(text), text.parse::<IpAddr>()) {
+            (Some(address), _) => format!("write `{address}` in quotes"),
+            (None, Ok(ip)) => format!("add a port: `{}`", SocketAddr::new(ip, 8080)),
             _ => "write an IP address and a port: `0.0.0.0:8080` or `[::]:8080`".to_owned(),
         };
         Err(Problem::new(what, remedy))
@@ -44,6 +45,12 @@ impl ConfigScalar for Endpoint {
     /// `10.0.0.1:80`, `[::1]:80`, `app.internal:8082`.
     fn parse(text: &str) -> Result<Self, Problem> {
         let port_wanted = "write a port from 1 to 65535";
+        if let Some(address) = with_brackets(text) {
+            // The address may be wrong for a second reason, such as `[::]:80`.
+            Endpoint::parse(&address.to_string())?;
+            let what = format!("{} is an IPv6 address without brackets", quote(text));
+            return Err(Problem::new(what, format!("write `{address}` in quotes")));
+        }
         let endpoint = text.parse::<Endpoint>().map_err(|error| match error {
             EndpointError::NoPort(_) => Problem::new(
                 format!("{} has no port", quote(text)),
@@ -98,13 +105,17 @@ impl ConfigScalar for BackendAddress {
             "https" => (Some(true), Some(443)),
             _ => {
                 let what = format!("{} has a scheme that no backend speaks", quote(text));
-                return Err(Problem::new(what, format!("write `{rest}`")));
+                // Keep the encryption that the scheme asks for.
+                let uses_tls = ["grpcs", "wss", "tls", "ssl"].iter().any(|s| is_word(scheme, s));
+                let prefix = if uses_tls { "https://" } else { "" };
+                let address = rest.split(['/', '?', '#']).next().unwrap_or(rest);
+                return Err(Problem::new(what, backend_hint(&format!("{prefix}{address}"))));
             }
         };
         if let Some((address, _)) = rest.split_once(['/', '?', '#']) {
             let what = format!("{} has a path, and clients' paths stay as they are", quote(text));
-            let remedy =
-                format!("write `{scheme}://{address}`; a route's `rewrite_prefix` changes paths");
+            let hint = backend_hint(&format!("{scheme}://{address}"));
+            let remedy = format!("{hint}; a route's `rewrite_prefix` changes paths");
             return Err(Problem::new(what, remedy));
         }
         let bare = rest.ends_with(']') || !rest.contains(':');
@@ -138,6 +149,20 @@ impl ConfigScalar for IpNet {
 
     fn canonical(&self) -> String {
         self.to_string()
+    }
+}
+
+/// Reads `::1:8080` as `[::1]:8080`.
+fn with_brackets(text: &str) -> Option<SocketAddr> {
+    let (ip, port) = text.rsplit_once(':')?;
+    Some((ip.parse::<Ipv6Addr>().ok()?, port.parse::<u16>().ok()?).into())
+}
+
+/// Suggests `address` if it is a valid backend, and the general form otherwise.
+fn backend_hint(address: &str) -> String {
+    match BackendAddress::parse(address) {
+        Ok(_) => format!("write `{address}`"),
+        Err(_) => "write a host and a TCP port, for example `10.0.0.1:8080`".to_owned(),
     }
 }
 

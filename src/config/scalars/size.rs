@@ -1,5 +1,7 @@
 //! Numbers of bytes.
 
+use std::ops::RangeInclusive;
+
 use super::ConfigScalar;
 use crate::config::fault::{Problem, quote};
 
@@ -17,10 +19,10 @@ impl ConfigScalar for Size {
             "MiB" | "Mi" => 20,
             "GiB" | "Gi" => 30,
             "TiB" | "Ti" => 40,
-            _ => return Err(no_size(text, number, unit)),
+            _ => return Err(no_size(text)),
         };
         let Some(thousandths) = thousandths(number).filter(|n| shift > 0 || n % 1000 == 0) else {
-            return Err(no_size(text, number, unit));
+            return Err(no_size(text));
         };
         u64::try_from((thousandths << shift) / 1000)
             .ok()
@@ -35,23 +37,54 @@ impl ConfigScalar for Size {
     }
 }
 
+impl Size {
+    /// Parses a size within `range`. `out_of_range` is the error for any other size, and for an
+    /// ambiguous text that has no reading within the range.
+    pub(in crate::config) fn read_within(
+        text: &str,
+        range: RangeInclusive<u64>,
+        out_of_range: Problem,
+    ) -> Result<Size, Problem> {
+        match Size::read(text) {
+            Ok(size) if range.contains(&size.0) => Ok(size),
+            Ok(_) => Err(out_of_range),
+            Err(problem) => Err(match readings(text, range.clone()) {
+                Some(valid) if !valid.is_empty() => ambiguous(text, &valid),
+                None if range.contains(&(10 << 20)) => problem,
+                // The general hint suggests `10MiB`.
+                _ => Problem::new(problem.what, out_of_range.remedy),
+            }),
+        }
+    }
+}
+
 /// What to write for a text that is no size, or could be two: `10M` has 10485760 bytes to nginx and
 /// 10000000 to a maker of disks.
-fn no_size(text: &str, number: &str, unit: &str) -> Problem {
-    let prefix = ["k", "m", "g", "t"].iter().zip(1..).find(|(prefix, _)| {
-        unit.to_ascii_lowercase().strip_prefix(*prefix).is_some_and(|rest| matches!(rest, "" | "b"))
-    });
-    if let (Some((prefix, power)), Ok(count)) = (prefix, number.parse::<u64>())
-        && let Some(decimal) = count.checked_mul(1000_u64.pow(power))
-    {
-        let what = format!("{} may be a decimal or a binary size", quote(text));
-        let prefix = prefix.to_ascii_uppercase();
-        return Problem::new(what, format!("write `{number}{prefix}iB` or `{decimal}`"));
+fn no_size(text: &str) -> Problem {
+    match readings(text, 0..=u64::MAX) {
+        Some(valid) if !valid.is_empty() => ambiguous(text, &valid),
+        _ => Problem::new(
+            format!("{} is not a size", quote(text)),
+            "write bytes, or a number with KiB, MiB or GiB, for example `10MiB`",
+        ),
     }
-    Problem::new(
-        format!("{} is not a size", quote(text)),
-        "write bytes, or a number with KiB, MiB or GiB, for example `10MiB`",
-    )
+}
+
+fn ambiguous(text: &str, readings: &[String]) -> Problem {
+    let what = format!("{} may be a decimal or a binary size", quote(text));
+    Problem::new(what, format!("write `{}`", readings.join("` or `")))
+}
+
+/// The binary and the decimal reading of a text such as `10M`, as far as they are within `range`.
+fn readings(text: &str, range: RangeInclusive<u64>) -> Option<Vec<String>> {
+    let (number, unit) = number_and_unit(text);
+    let (prefix, power) = ["K", "M", "G", "T"].into_iter().zip(1..).find(|(prefix, _)| {
+        unit.to_ascii_uppercase().strip_prefix(*prefix).is_some_and(|rest| matches!(rest, "" | "B"))
+    })?;
+    let decimal = number.parse::<u64>().ok()?.checked_mul(1000_u64.pow(power))?;
+    let readings = [format!("{number}{prefix}iB"), decimal.to_string()].into_iter();
+    let is_valid = |text: &String| Size::parse(text).is_ok_and(|size| range.contains(&size.0));
+    Some(readings.filter(is_valid).collect())
 }
 
 /// A number with up to three decimals, times 1000.

@@ -1,10 +1,11 @@
 //! Durations and points in time.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use super::ConfigScalar;
-use crate::base::parse_duration;
 use crate::base::time::{of_rfc3339, rfc3339};
+use crate::base::{DurationError, parse_duration};
 use crate::config::fault::{Problem, quote};
 
 /// Longest duration, seconds: longer than any that makes sense, and far from overflowing a
@@ -14,17 +15,47 @@ const MAX_SECONDS: u64 = 366 * 24 * 3600;
 impl ConfigScalar for Duration {
     /// `500ms`, `1.5s`, `10m`, `1h30m`, `2d`, or `0`. At most a year.
     fn parse(text: &str) -> Result<Self, Problem> {
-        let read = parse_duration(text)
-            .map_err(|error| Problem::new(format!("{} {error}", quote(text)), error.remedy()))?;
-        if read > Duration::from_secs(MAX_SECONDS) {
-            let what = format!("{} is longer than a year", quote(text));
-            return Err(Problem::new(what, "write less"));
-        }
-        Ok(read)
+        duration_within(text, Duration::ZERO..=Duration::MAX)
     }
 
     fn canonical(&self) -> String {
         format!("{}ns", self.as_nanos())
+    }
+}
+
+/// Parses a duration of at most a year. Hints for an ambiguous text suggest only values in `range`;
+/// the caller checks the result against it.
+pub(in crate::config) fn duration_within(
+    text: &str,
+    range: RangeInclusive<Duration>,
+) -> Result<Duration, Problem> {
+    let max = Duration::from_secs(MAX_SECONDS);
+    let duration = parse_duration(text).map_err(|error| {
+        let hint = hint(&error, *range.start()..=max.min(*range.end()));
+        Problem::new(format!("{} {error}", quote(text)), hint)
+    })?;
+    if duration > max {
+        return Err(Problem::new(format!("{} is longer than a year", quote(text)), "write less"));
+    }
+    Ok(duration)
+}
+
+fn hint(error: &DurationError, range: RangeInclusive<Duration>) -> String {
+    let readings = match error {
+        DurationError::NoUnit(number) => {
+            [(format!("{number}s"), "seconds"), (format!("{number}ms"), "milliseconds")]
+        }
+        DurationError::Months(number) => {
+            let days = number.parse::<u64>().unwrap_or(u64::MAX).saturating_mul(30);
+            [(format!("{number}m"), "minutes"), (format!("{days}d"), "months")]
+        }
+        DurationError::OutOfRange | DurationError::Unreadable => return error.remedy(),
+    };
+    let is_valid = |text: &str| parse_duration(text).is_ok_and(|read| range.contains(&read));
+    match &*readings.iter().filter(|(text, _)| is_valid(text)).collect::<Vec<_>>() {
+        [] => DurationError::Unreadable.remedy(),
+        [(text, unit)] => format!("write `{text}` for {unit}"),
+        _ => error.remedy(),
     }
 }
 

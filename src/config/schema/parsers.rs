@@ -1,13 +1,14 @@
 //! Checks of texts, beyond what parsing them as a scalar requires.
 
 use std::net::{IpAddr, SocketAddr};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use ipnet::IpNet;
 
 use crate::base::Endpoint;
 use crate::config::fault::{Problem, quote};
-use crate::config::scalars::{ConfigScalar, Size, unescape};
+use crate::config::scalars::{ConfigScalar, Size, duration_within, unescape};
 use crate::config::url::Url;
 use crate::http::compression::Types;
 use crate::http::forward::Disclosure;
@@ -19,8 +20,16 @@ pub(super) fn any<T: ConfigScalar>(text: &str) -> Result<(), Problem> {
     T::read(text).map(drop)
 }
 
+/// Reads a duration with hints that are valid for a key limited to `range`.
+fn read_duration(text: &str, range: RangeInclusive<Duration>) -> Result<Duration, Problem> {
+    match text.starts_with(|first: char| first.is_ascii_digit()) {
+        true => duration_within(text, range),
+        false => Duration::read(text),
+    }
+}
+
 fn at_least(text: &str, least: Duration) -> Result<(), Problem> {
-    if Duration::read(text)? < least {
+    if read_duration(text, least..=Duration::MAX)? < least {
         let what = format!("{} is too short", quote(text));
         return Err(Problem::new(what, format!("write at least {}ms", least.as_millis())));
     }
@@ -36,8 +45,8 @@ pub(super) fn interval(text: &str) -> Result<(), Problem> {
 }
 
 pub(super) fn keepalive_time(text: &str) -> Result<(), Problem> {
-    let time = Duration::read(text)?;
-    if time < Duration::from_secs(1) || time > Duration::from_secs(32_767) {
+    let range = Duration::from_secs(1)..=Duration::from_secs(32_767);
+    if !range.contains(&read_duration(text, range.clone())?) {
         let what = format!("{} is not a keepalive time", quote(text));
         return Err(Problem::new(what, "write from `1s` to `9h`"));
     }
@@ -45,10 +54,8 @@ pub(super) fn keepalive_time(text: &str) -> Result<(), Problem> {
 }
 
 pub(super) fn bytes(text: &str) -> Result<(), Problem> {
-    if Size::read(text)?.0 == 0 {
-        return Err(Problem::new("0 lets nothing pass", "leave the key out for no limit"));
-    }
-    Ok(())
+    let zero = Problem::new("0 lets nothing pass", "write a size above 0, or remove the limit");
+    Size::read_within(text, 1..=u64::MAX, zero).map(drop)
 }
 
 pub(super) fn name(text: &str) -> Result<(), Problem> {
@@ -129,7 +136,8 @@ pub(super) fn request_path(text: &str) -> Result<(), Problem> {
 
 /// Where a page comes from, as browsers say it.
 pub(super) fn origin(text: &str) -> Result<(), Problem> {
-    let url = Url::read(text)?;
+    let hint = "write an origin, for example `https://lb.example.com`";
+    let url = Url::read(text).map_err(|problem| Problem::new(problem.what, hint))?;
     if url.target != "/" {
         let scheme = if url.tls { "https" } else { "http" };
         let what = format!("{} is more than an origin", quote(text));
@@ -141,6 +149,8 @@ pub(super) fn origin(text: &str) -> Result<(), Problem> {
 /// A path, or the beginning of one, that requests are matched with.
 pub(super) fn route_path(text: &str) -> Result<(), Problem> {
     if let Some(at) = text.find(['?', '#']) {
+        // The hint repeats the path, so the path must be valid.
+        route_path(&text[..at])?;
         let what = format!("{} is more than a path", quote(text));
         return Err(Problem::new(what, format!("write `{}`", &text[..at])));
     }
@@ -196,18 +206,19 @@ pub(super) fn method(text: &str) -> Result<(), Problem> {
 
 /// A method that is refused unless it is asked for.
 pub(super) fn refused_method(text: &str) -> Result<(), Problem> {
-    method(text)?;
-    if text == "CONNECT" {
+    // Case is checked last, so that its hint never suggests a method that is rejected here.
+    let upper = text.to_ascii_uppercase();
+    if upper == "CONNECT" {
         let what = "`CONNECT` is never served: it asks for a tunnel to wherever the client names";
         let remedy = "take it out; a rule with `protocol: tcp` carries it to a proxy that does";
         return Err(Problem::new(what, remedy));
     }
-    if text != "TRACE" {
+    if upper != "TRACE" {
         let what = format!("{} is allowed without this, which is for TRACE", quote(text));
         let remedy = "take it out; to serve some methods alone, write `match: { method: […] }`";
         return Err(Problem::new(what, remedy));
     }
-    Ok(())
+    method(text)
 }
 
 /// A header by which backends are told of clients.
@@ -287,15 +298,17 @@ pub(super) fn field_text(text: &str) -> Result<(), Problem> {
 
 /// The longest head: any request fits in the least, and a worker's buffer holds the most.
 pub(super) fn head_size(text: &str) -> Result<(), Problem> {
-    if !(1 << 10..=44 << 10).contains(&Size::read(text)?.0) {
-        let what = format!("{} is no good bound for a head", quote(text));
-        return Err(Problem::new(what, "write from `1KiB` to `44KiB`"));
-    }
-    Ok(())
+    let what = format!("{} is no good bound for a head", quote(text));
+    let out_of_range = Problem::new(what, "write from `1KiB` to `44KiB`");
+    Size::read_within(text, 1 << 10..=44 << 10, out_of_range).map(drop)
 }
 
 pub(super) fn reachable(text: &str) -> Result<(), Problem> {
-    let addr = SocketAddr::read(text)?;
+    let addr = SocketAddr::read(text).map_err(|problem| {
+        let hint = "write this node's own address and gossip port, for example `10.0.0.1:9090` or \
+                    `[fd00::1]:9090` in quotes";
+        Problem::new(problem.what, hint)
+    })?;
     if addr.ip().is_unspecified() || addr.port() == 0 {
         let what = format!("{} is not an address that peers can reach", quote(text));
         return Err(Problem::new(what, "write this node's own address and gossip port"));
@@ -366,6 +379,9 @@ pub(super) fn application_protocol(text: &str) -> Result<(), Problem> {
         return Err(Problem::new(what, "write 1 to 255 bytes, for example `http/1.1`"));
     }
     let several: Vec<&str> = text.split([',', ' ']).filter(|name| !name.is_empty()).collect();
+    if several.is_empty() {
+        return application_protocol("");
+    }
     if several.len() != 1 {
         let what = format!("{} is one protocol, which no client speaks", quote(text));
         return Err(Problem::new(what, format!("write `[{}]`", several.join(", "))));

@@ -29,12 +29,12 @@ const OF_OTHERS: &[(&str, &str)] = &[
 pub(super) fn unknown(name: &str, field: &str, around: &[&'static [Key]]) -> Problem {
     let what = format!("unknown key {}", quote(name));
     let (keys, outer) = around.split_last().map_or((&[][..], &[][..]), |(own, all)| (*own, all));
-    let known_in = |keys: &[Key]| keys.iter().any(|key| key.name == name);
+    let known_in = |keys: &[Key]| supported(keys).any(|key| key == name);
     // Before one of the same name elsewhere: `backend` is also a key of `bandwidth_limit`.
     let in_number = |key: &&Key| {
         key.name.strip_suffix('s') == Some(name) || name.strip_suffix('s') == Some(key.name)
     };
-    if let Some(key) = keys.iter().find(in_number) {
+    if let Some(key) = keys.iter().filter(|key| is_supported(key)).find(in_number) {
         return Problem::new(what, format!("did you mean `{}`?", key.name));
     }
     let ours = OF_OTHERS.iter().filter(|(theirs, _)| is_word(name, theirs)).map(|(_, ours)| ours);
@@ -58,7 +58,7 @@ pub(super) fn unknown(name: &str, field: &str, around: &[&'static [Key]]) -> Pro
     if alike.any(|key| sections(&key.presence).any(known_in)) {
         return Problem::new(what, format!("it belongs into the `{section}:` further out"));
     }
-    if let Some(near) = nearest(name, keys.iter().map(|key| key.name)) {
+    if let Some(near) = nearest(name, supported(keys)) {
         return Problem::new(what, format!("did you mean `{near}`?"));
     }
     Problem::new(what, format!("known here: {}", names(keys)))
@@ -66,9 +66,16 @@ pub(super) fn unknown(name: &str, field: &str, around: &[&'static [Key]]) -> Pro
 
 /// The keys of a section that do something, in a line.
 pub(super) fn names(keys: &[Key]) -> String {
-    let unused = |key: &Key| matches!(key.presence, Presence::Later | Presence::NoOp(_));
-    let names: Vec<_> = keys.iter().filter(|key| !unused(key)).map(|key| key.name).collect();
-    names.join(", ")
+    supported(keys).collect::<Vec<_>>().join(", ")
+}
+
+fn supported(keys: &[Key]) -> impl Iterator<Item = &'static str> {
+    keys.iter().filter(|key| is_supported(key)).map(|key| key.name)
+}
+
+/// Reserved keys are rejected, so a hint must not suggest them.
+fn is_supported(key: &Key) -> bool {
+    !matches!(key.presence, Presence::Later | Presence::NoOp(_))
 }
 
 /// The keys of the section that a key opens, if it does.

@@ -71,7 +71,7 @@ fn rate(text: &str) -> Result<f64, Problem> {
         Ok(rate) if number && (1e-5..=MOST).contains(&rate) => Ok(rate),
         Ok(0.0) if number => Err(Problem::new(
             "a rate of 0 would refuse everybody",
-            "write a number above 0, or `enabled: false` for no limit",
+            "write a number above 0, or replace the key with `enabled: false` for no limit",
         )),
         _ => {
             let ours = of_a_second(text);

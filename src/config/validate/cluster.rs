@@ -50,7 +50,7 @@ pub(super) fn plan(
         diagnostics.fault(
             "cluster.advertise_addr",
             what,
-            "write an IPv4 address, or bind to `[::]`",
+            format!("write an IPv4 address, or `bind_addr: \"[::]:{}\"`", bind.port()),
         );
     }
     let name = cluster.node_name.clone();

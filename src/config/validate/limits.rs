@@ -169,6 +169,13 @@ fn algorithm(
     }
     let window = match (limit.limit.and_then(NonZeroU32::new), &limit.window) {
         (Some(most), Some(window)) => Some((most, window.0)),
+        (Some(_), None) | (None, Some(_)) if limit.requests_per_second.is_some() && !fixed => {
+            let extra = if limit.limit.is_some() { "limit" } else { "window" };
+            let what = format!("cannot be combined with `{key}`");
+            let remedy = format!("remove it, or write `limit` and `window` instead of `{key}`");
+            diagnostics.fault(&format!("{at}.{extra}"), what, remedy);
+            return None;
+        }
         (Some(_), None) => {
             diagnostics.fault(&format!("{at}.limit"), "has no `window`", "add `window: 1s`");
             return None;
@@ -211,7 +218,10 @@ fn algorithm(
             Some(Algorithm::TokenBucket(Quota { rate, burst }))
         }
         (None, None) => {
-            let remedy = format!("add `{key}:`, or `limit:` and `window:`, or `type: none`");
+            let remedy = match fixed {
+                true => "add `limit:` and `window:`".to_owned(),
+                false => format!("add `{key}:`, or `limit:` and `window:`, or `type: none`"),
+            };
             diagnostics.fault_unless_written(at, &[key, "limit"], "has no rate", &remedy);
             None
         }

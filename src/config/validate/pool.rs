@@ -141,7 +141,7 @@ impl Settings<'_> {
         {
             if *adaptive && *scope == Some(file::Scope::Cluster) {
                 let what = "each node finds its own limit, by what all of them ask of the backend";
-                let remedy = "take it out, or `scope: cluster`";
+                let remedy = "remove it, or write `scope: node`";
                 let field = context.field("backend_connection_limit.adaptive");
                 diagnostics.fault(&field, what, remedy);
             }

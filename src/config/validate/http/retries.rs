@@ -21,7 +21,7 @@ pub(super) fn plan(
     let Some(written) = written else { return options.retries.clone() };
     let causes = file::values(&written.on);
     if written.on.is_empty() {
-        let remedy = "write `connect`, `refused` or a status; `attempts: 1` switches retries off";
+        let remedy = "write `connect`, `refused` or a status; to disable retries, replace the key with `attempts: 1`";
         diagnostics.fault(&context.field("retries.on"), "the list is empty", remedy);
     }
     let plan = RetryPlan {
