@@ -1,60 +1,78 @@
-//! The share of answers that were failures lately. A backend that fails fast has hardly anything to
-//! do, and would draw all traffic to itself where the least loaded is sought: so its load is
-//! multiplied by more, the more of its answers fail.
+//! Tracks whether a backend is failing, for the policies that prefer the least loaded backend.
 //!
-//! A request is the likelier to come the less load there is, and one that fails at once is no load.
-//! So where a share `s` of the answers is good, the load counts `1 / s²` times: once because so much
-//! less of it is there, and once because the traffic is to be as much less.
+//! A backend that fails fast has almost no load and would attract all traffic. Two values describe
+//! it:
+//!
+//! - A score decides whether it is failing. The score follows results rather than time, so it also
+//!   works when connections arrive seconds apart. An isolated failure has no effect.
+//! - The share of recent failures decides how severe the penalty is. It decays over time.
 
+use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
 use std::time::Duration;
 
 use super::fading::Fading;
 use super::parts::PARTS;
 
-/// What one answer changes of the share.
+/// Weight of one result in the failure share.
 const STEP: f32 = 1.0 / 8.0;
-/// A share below this is none.
-const NOTHING: f32 = 1.0 / 256.0;
-/// The load counts no more than this many times: more than requests are ever under way at one of
-/// the others.
-const MOST: f32 = 65_536.0;
+/// A smaller failure share is rounded to zero.
+const MIN_SHARE: f32 = 1.0 / 256.0;
+/// Maximum handicap, as a multiple of the load.
+const MAX_HANDICAP: f32 = 65_536.0;
 
-/// See the module. While all is well it costs one read, and no clock.
+/// A failure adds this to the score, and a success halves the score.
+const FAILURE_SCORE: u8 = 2;
+/// A backend is failing from this score on, which takes two failures close together.
+const FAILING_SCORE: u8 = 3;
+/// Two successes bring this score below [`FAILING_SCORE`].
+const MAX_SCORE: u8 = 8;
+/// The score is reset after this long without a result. Some TCP protocols never report a success,
+/// because the backend sends nothing.
+const SCORE_LIFETIME: Duration = Duration::from_secs(600);
+
+/// The recent failures of one backend. Without failures, each call is an atomic read and does not
+/// read the clock.
 #[derive(Debug, Default)]
-pub struct FailureShare(Fading);
+pub struct FailureShare {
+    share: Fading,
+    score: AtomicU8,
+}
 
 impl FailureShare {
-    /// A connect, a request or a session has failed. `now` counts from any moment that stays the same.
+    /// Records a failed connect, request or session. `now` counts from any fixed origin.
     pub fn failed(&self, now: Duration) {
-        let share = self.0.value(now);
-        self.0.set(now, share + (1.0 - share) * STEP);
+        let share = self.share.value(now);
+        self.share.set(now, share + (1.0 - share) * STEP);
+        self.score.store((self.score.load(Relaxed) + FAILURE_SCORE).min(MAX_SCORE), Relaxed);
     }
 
-    /// The backend did what was asked of it.
+    /// Records a successful request or session.
     pub fn succeeded(&self, now: impl FnOnce() -> Duration) {
-        if !self.0.is_zero() {
-            let now = now();
-            self.set(now, self.0.value(now) * (1.0 - STEP));
+        if self.share.is_zero() {
+            return;
         }
+        let (now, score) = (now(), self.score.load(Relaxed) / 2);
+        let share = self.share.value(now) * (1.0 - STEP);
+        self.score.store(score, Relaxed);
+        // The share also stores the time of the last result, so it stays set while there is a score.
+        self.share
+            .set(now, if score == 0 && share < MIN_SHARE { 0.0 } else { share.max(MIN_SHARE) });
     }
 
-    /// How often the load counts, in [`PARTS`]: once, while all is well.
+    /// The penalty in [`PARTS`]: exactly `PARTS` unless the backend is failing, and then
+    /// `1 / success_rate²` times as much.
     pub fn handicap(&self, now: impl FnOnce() -> Duration) -> u64 {
-        if self.0.is_zero() {
+        if self.score.load(Relaxed) < FAILING_SCORE {
             return PARTS;
         }
         let now = now();
-        let share = self.0.value(now);
-        if share < NOTHING {
-            self.set(now, 0.0);
+        if self.share.written(now).1 >= SCORE_LIFETIME {
+            self.score.store(0, Relaxed);
             return PARTS;
         }
-        let good = 1.0 - share;
-        (PARTS as f32 * (1.0 / (good * good)).min(MOST)) as u64
-    }
-
-    fn set(&self, now: Duration, share: f32) {
-        self.0.set(now, if share < NOTHING { 0.0 } else { share });
+        let success_rate = 1.0 - self.share.value(now);
+        let factor = (1.0 / (success_rate * success_rate)).min(MAX_HANDICAP);
+        ((PARTS as f32 * factor) as u64).max(PARTS + 1)
     }
 }
 
@@ -62,39 +80,60 @@ impl FailureShare {
 mod tests {
     use super::*;
 
-    fn times(share: &FailureShare, now: Duration) -> u64 {
-        share.handicap(|| now) / PARTS
-    }
+    const NOW: Duration = Duration::from_secs(1);
 
-    #[test]
-    fn a_backend_without_failures_asks_for_no_clock() {
+    fn after_failures(count: usize) -> FailureShare {
         let share = FailureShare::default();
-        share.succeeded(|| panic!("a clock was read"));
-        assert_eq!(share.handicap(|| panic!("a clock was read")), PARTS);
+        (0..count).for_each(|_| share.failed(NOW));
+        share
     }
 
     #[test]
-    fn one_failure_counts_a_little_and_nothing_but_failures_counts_as_much_as_any_load() {
-        let (share, now) = (FailureShare::default(), Duration::from_secs(1));
-        share.failed(now);
-        assert!((PARTS + 1..2 * PARTS).contains(&share.handicap(|| now)));
-        (0..100).for_each(|_| share.failed(now));
-        assert_eq!(times(&share, now), 65_536);
-        // It is forgotten with time, so that somebody tries again.
-        assert_eq!(times(&share, now + Duration::from_secs(60)), 1);
-        // And by answers.
-        (0..100).for_each(|_| share.failed(now));
-        (0..50).for_each(|_| share.succeeded(|| now));
-        assert_eq!(share.handicap(|| panic!("a clock was read")), PARTS);
+    fn a_healthy_backend_does_not_read_the_clock() {
+        let share = FailureShare::default();
+        share.succeeded(|| panic!("the clock was read"));
+        assert_eq!(share.handicap(|| panic!("the clock was read")), PARTS);
+        let recovered = after_failures(100);
+        (0..50).for_each(|_| recovered.succeeded(|| NOW));
+        recovered.succeeded(|| panic!("the clock was read"));
     }
 
     #[test]
-    fn half_of_all_answers_failed_counts_about_four_times() {
-        let (share, now) = (FailureShare::default(), Duration::from_secs(1));
+    fn isolated_failures_have_no_penalty() {
+        let share = FailureShare::default();
         for _ in 0..100 {
-            share.failed(now);
-            share.succeeded(|| now);
+            share.failed(NOW);
+            assert_eq!(share.handicap(|| NOW), PARTS);
+            (0..2).for_each(|_| share.succeeded(|| NOW));
         }
-        assert!((3 * PARTS..5 * PARTS).contains(&share.handicap(|| now)));
+    }
+
+    #[test]
+    fn the_penalty_grows_with_the_failure_rate() {
+        assert!((PARTS + 1..2 * PARTS).contains(&after_failures(2).handicap(|| NOW)));
+        assert_eq!(after_failures(100).handicap(|| NOW), 65_536 * PARTS);
+        let half = FailureShare::default();
+        for _ in 0..100 {
+            half.succeeded(|| NOW);
+            half.failed(NOW);
+        }
+        assert!((3 * PARTS..5 * PARTS).contains(&half.handicap(|| NOW)));
+    }
+
+    #[test]
+    fn two_successes_end_the_penalty() {
+        let share = after_failures(100);
+        share.succeeded(|| NOW);
+        assert!(share.handicap(|| NOW) > PARTS);
+        share.succeeded(|| NOW);
+        assert_eq!(share.handicap(|| NOW), PARTS);
+    }
+
+    #[test]
+    fn without_results_the_penalty_shrinks_and_finally_expires() {
+        let share = after_failures(100);
+        let later = share.handicap(|| NOW + Duration::from_secs(300));
+        assert!((PARTS + 1..2 * PARTS).contains(&later));
+        assert_eq!(share.handicap(|| NOW + SCORE_LIFETIME), PARTS);
     }
 }

@@ -1,4 +1,8 @@
 //! The order in which one connection tries the backends.
+//!
+//! The load of a failing backend is misleading, so the load-aware policies consider it only on
+//! trial: for its weighted share of the picks, divided by its handicap. It therefore never gets more
+//! than round robin would send it, and it always gets enough to show that it has recovered.
 
 use super::cost::{Cost, RelativeLoad};
 use super::parts::PARTS;
@@ -11,6 +15,8 @@ use super::{PickSeed, Policy, WeightedBackend};
 
 /// Random draws for a retry before the whole sequence is scanned.
 const DRAWS: usize = 8;
+/// A failing backend is on trial for at least 1/32 of its weighted share of the picks.
+const MAX_TRIAL_HANDICAP: u64 = 32 * PARTS;
 
 /// Connections per backend now, by index.
 pub trait Loads {
@@ -23,7 +29,7 @@ pub trait Loads {
         u64::from(self.load(index)) * PARTS
     }
 
-    /// How often the load counts, in [`PARTS`]: more than once where answers are failures, see
+    /// The penalty for failures, in [`PARTS`]. A backend with more than `PARTS` is failing; see
     /// [`super::FailureShare`].
     fn handicap(&self, _index: usize) -> u64 {
         PARTS
@@ -147,33 +153,80 @@ impl<L: Loads> Candidates<'_, L> {
         order.find(|&index| !self.tried.contains(index))
     }
 
-    /// Backends that may still be handed out, beginning at this connection's place, so that equals
-    /// take turns.
-    fn untried(&self) -> impl Iterator<Item = (usize, WeightedBackend)> {
+    /// The index at which a scan starts. It rotates, so that equally loaded backends take turns.
+    fn start(&self) -> usize {
+        self.seed.number.checked_rem(self.selector.backends.len() as u64).unwrap_or(0) as usize
+    }
+
+    /// The backends that may still be returned, starting at index `start`.
+    fn untried(&self, start: usize) -> impl Iterator<Item = (usize, WeightedBackend)> {
         let backends = &self.selector.backends;
         let count = backends.len();
-        let place = self.seed.number.checked_rem(count as u64).unwrap_or(0) as usize;
-        (place..count)
-            .chain(0..place)
+        (start..count)
+            .chain(0..start)
             .map(|index| (index, backends[index]))
             .filter(|(index, backend)| backend.weight > 0 && !self.tried.contains(*index))
     }
 
     fn least(&self) -> Option<usize> {
-        self.least_where(|index, weight| !self.is_held_back(index, weight))
-            .or_else(|| self.least_where(|_, _| true))
+        let start = self.start_at_healthy();
+        self.least_available(start).or_else(|| self.least_with_handicap(start))
     }
 
-    fn least_where(&self, is_open: impl Fn(usize, u32) -> bool) -> Option<usize> {
+    /// As [`Candidates::start`], but the turn of a failing backend goes to a random other one.
+    /// Otherwise its neighbor would get two turns.
+    fn start_at_healthy(&self) -> usize {
+        let count = self.selector.backends.len() as u64;
+        let (mut start, mut noise) = (self.start(), self.noise);
+        for _ in 0..DRAWS {
+            if count == 0 || self.loads.handicap(start) <= PARTS {
+                break;
+            }
+            noise = mix(noise);
+            start = below(noise, count) as usize;
+        }
+        start
+    }
+
+    /// The least loaded backend, skipping those that slow start or failures hold back for this pick.
+    fn least_available(&self, start: usize) -> Option<usize> {
         let mut best: Option<(usize, RelativeLoad)> = None;
-        for (index, backend) in self.untried() {
-            let load = self.relative_load(index, self.loads.effective_load(index));
-            if best.is_none_or(|(_, least)| load.less_than(least)) && is_open(index, backend.weight)
-            {
+        for (index, backend) in self.untried(start) {
+            let handicap = self.loads.handicap(index);
+            let is_failing = handicap > PARTS;
+            let total_weight = self.selector.total_weight;
+            if is_failing && !self.wins_trial(index, handicap, backend.weight, total_weight) {
+                continue;
+            }
+            let load = self.relative_load(index, self.loads.effective_load(index), PARTS);
+            // A backend on trial wins ties, because trials are its only way to recover.
+            let is_better = best.is_none_or(|(_, least)| match is_failing {
+                true => !least.less_than(load),
+                false => load.less_than(least),
+            });
+            if is_better && !self.is_held_back(index, backend.weight) {
                 best = Some((index, load));
             }
         }
         best.map(|(index, _)| index)
+    }
+
+    /// The fallback when every remaining backend is held back.
+    fn least_with_handicap(&self, start: usize) -> Option<usize> {
+        let loads = self.untried(start).map(|(index, _)| {
+            let (parts, handicap) = (self.loads.effective_load(index), self.loads.handicap(index));
+            (index, self.relative_load(index, parts, handicap))
+        });
+        let least = loads.reduce(|best, next| if next.1.less_than(best.1) { next } else { best });
+        least.map(|(index, _)| index)
+    }
+
+    /// Whether the failing backend `index` is on trial for this pick. The probability is
+    /// `weight / total_weight`, divided by its `handicap`.
+    fn wins_trial(&self, index: usize, handicap: u64, weight: u32, total_weight: u64) -> bool {
+        let bits = mix(!self.seed.noise ^ index as u64);
+        let bound = total_weight.saturating_mul(handicap.min(MAX_TRIAL_HANDICAP));
+        below(bits, bound) < u64::from(weight) * PARTS
     }
 
     /// Whether backend `index`, which came up a moment ago, is passed over this time: with the fewest
@@ -196,25 +249,35 @@ impl<L: Loads> Candidates<'_, L> {
         let Some(second) = sampler.draw_other(two, first, &self.tried) else {
             return Some(first);
         };
-        Some(if is_better(first, second) { second } else { first })
+        let handicaps = [first, second].map(|index| self.loads.handicap(index));
+        let takes_second = match handicaps.map(|handicap| handicap > PARTS) {
+            [false, false] => is_better(first, second),
+            [true, true] if handicaps[1] > handicaps[0] => false,
+            // The first draw is by weight, so a trial here stays within the weighted share.
+            [true, _] if self.wins_trial(first, handicaps[0], 1, 1) => is_better(first, second),
+            [true, false] => true,
+            [false, true] => false,
+            [true, true] => handicaps[1] < handicaps[0],
+        };
+        Some(if takes_second { second } else { first })
     }
 
     /// What is there counts by the weight of now, and the one that is about to come by the whole one:
     /// with a tenth of its weight it would be as many as ten elsewhere, and a quiet pool would send
     /// nothing to a backend that is to warm up.
-    fn relative_load(&self, index: usize, parts: u64) -> RelativeLoad {
+    fn relative_load(&self, index: usize, parts: u64, handicap: u64) -> RelativeLoad {
         let weight = self.selector.backends[index].weight;
         let whole = self.loads.whole_weight(index, weight).max(weight);
         let parts = match whole > weight {
             true => (u128::from(parts) * u128::from(whole) / u128::from(weight.max(1))) as u64,
             false => parts,
         };
-        RelativeLoad::with_one_more(parts, whole, self.loads.handicap(index))
+        RelativeLoad::with_one_more(parts, whole, handicap)
     }
 
     /// Of backend `index`, by the connections of all nodes.
     fn full_load(&self, index: usize) -> RelativeLoad {
-        self.relative_load(index, u64::from(self.loads.load(index)) * PARTS)
+        self.relative_load(index, u64::from(self.loads.load(index)) * PARTS, PARTS)
     }
 
     fn cost(&self, index: usize) -> Cost {
@@ -230,7 +293,7 @@ impl<L: Loads> Candidates<'_, L> {
         let count = self.selector.backends.len();
         let load: u64 = (0..count).map(|index| u64::from(self.loads.load(index))).sum();
         let mut best: Option<(usize, (bool, f64))> = None;
-        for (index, backend) in self.untried() {
+        for (index, backend) in self.untried(self.start()) {
             let most = bound(load, backend.weight, self.selector.total_weight);
             let within = u64::from(self.loads.load(index)) < most;
             let rank = (within, score(self.seed.client, &backend));

@@ -202,3 +202,32 @@ fn a_backend_that_paused_or_begins_cold_is_not_flooded_and_comes_back() {
         assert!(share > 0.2, "{what}: {share}");
     }
 }
+
+#[test]
+fn a_failing_backend_gets_at_most_its_share_when_the_others_hold_long_sessions() {
+    for policy in COUNTING {
+        for per_second in [0.05, 1.0, 100.0] {
+            let mut world = World::new(policy, &[1; 3], per_second);
+            world.servers[0].fails = true;
+            for server in &world.servers[1..] {
+                server.load.own.store(500, Relaxed);
+            }
+            let (share, _) = world.measure((3000.0 / per_second) as u64 * SECOND, 0);
+            assert!(share < 0.35, "{policy:?} at {per_second}/s: {share}");
+        }
+    }
+}
+
+#[test]
+fn a_burst_of_failures_does_not_starve_a_backend_at_low_load() {
+    for policy in COUNTING {
+        for failures in [1, 2, 5, 10] {
+            let mut world = World::new(policy, &[1; 3], 20.0);
+            world.run(5 * SECOND);
+            let now = Duration::from_micros(world.now);
+            (0..failures).for_each(|_| world.servers[0].load.failures.failed(now));
+            let (share, _) = world.measure(20 * SECOND, 0);
+            assert!(share > 0.15, "{policy:?} after {failures} failures: {share}");
+        }
+    }
+}

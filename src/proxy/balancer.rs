@@ -298,9 +298,9 @@ impl<'a> ByteCounts<'a> {
 impl ByteCounter for ByteCounts<'_> {
     fn moved(&self, up: u64, down: u64) {
         self.up.fetch_add(up, Relaxed);
-        self.down.fetch_add(down, Relaxed);
+        let before = self.down.fetch_add(down, Relaxed);
         if down > 0 {
-            self.lease.report_answer();
+            self.lease.report_answer(before == 0);
         }
     }
 }

@@ -40,7 +40,7 @@ impl ByteCounter for SessionWatch<'_> {
     fn moved(&self, up: u64, down: u64) {
         self.record.moved(up, down);
         if down > 0 {
-            self.lease.report_answer();
+            self.lease.report_answer(self.record.bytes().1 == down);
         }
     }
 

@@ -500,20 +500,23 @@ impl Lease {
         .await
     }
 
-    /// Reports that the backend has sent something on a connection that is passed on as it is.
-    pub(crate) fn report_answer(&self) {
+    /// Reports that the backend has sent data on a TCP session. Only the first data of a session
+    /// counts as a success: a backend can keep serving old sessions while it drops all new ones.
+    pub(crate) fn report_answer(&self, is_first: bool) {
         let counters = self.counters();
         counters.silent_ends.clear();
-        counters.load.failures.succeeded(|| counters.age(time::now()));
+        if is_first {
+            counters.load.failures.succeeded(|| counters.age(time::now()));
+        }
     }
 
     /// Reports that the backend has ended such a connection of `client` at once, before the client did,
     /// and without a byte. When that befalls several clients and no other gets an answer, it counts as
-    /// so many failed connects.
+    /// so many failed connects. Load balancing counts every such session, even from a single client.
     pub(crate) fn report_silent_end(&self, client: IpAddr) {
         let counters = self.counters();
-        let Some(clients) = counters.silent_ends.add(client) else { return };
         counters.count_failure();
+        let Some(clients) = counters.silent_ends.add(client) else { return };
         if let Some(pool) = self.0.pool.upgrade() {
             pool.sessions_ended_silently(counters, clients);
         }

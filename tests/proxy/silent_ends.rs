@@ -111,3 +111,26 @@ async fn one_client_ejects_nobody_and_an_answer_begins_the_count_anew() {
     });
     assert!(gone.await.is_ok(), "three clients got nothing");
 }
+
+#[tokio::test]
+async fn a_closing_backend_does_not_attract_the_sessions_of_a_single_client() {
+    for policy in [Policy::LeastConnections, Policy::PowerOfTwo, Policy::PeakEwma] {
+        let (closing, a, b) = (closing().await, Backend::echo().await, Backend::echo().await);
+        let mut plan = plan(&[closing.address, a.address, b.address]);
+        plan.pool.policy = policy;
+        let proxy = Proxy::of(plan).await;
+        let mut held = Vec::new();
+        for attempt in 1..=90 {
+            let mut client = proxy.connect().await;
+            let _ = client.write_all(b"ping").await;
+            match client.read_exact(&mut [0; 4]).await {
+                Ok(_) => held.push(client),
+                Err(_) => drop(client),
+            }
+            let failed = attempt - held.len() as u64;
+            let ended = || proxy.counts().outcomes.iter().map(|(_, count)| count).sum::<u64>();
+            crate::support::until("the failed session has ended", || ended() == failed).await;
+        }
+        assert!(held.len() >= 60, "{policy:?}: only {} of 90 sessions were served", held.len());
+    }
+}

@@ -200,11 +200,36 @@ fn shares(policy: Policy, weights: &[u32], loads: &Odd) -> Vec<u32> {
     counts
 }
 
+const LOAD_AWARE: [Policy; 3] = [Policy::LeastConnections, Policy::PowerOfTwo, Policy::PeakEwma];
+
 #[test]
-fn an_idle_backend_that_fails_draws_nothing_where_load_counts() {
-    let loads = Odd { loads: vec![0, 90, 99], handicaps: vec![1000, 1, 1], ..Odd::default() };
-    for policy in [Policy::LeastConnections, Policy::PowerOfTwo, Policy::PeakEwma] {
+fn a_failing_backend_gets_its_share_divided_by_its_handicap_whatever_the_load() {
+    for policy in LOAD_AWARE {
+        for others in [0, 5, 100_000] {
+            for (handicap, expected) in [(2, 4700..5300), (1000, 250..380)] {
+                let (loads, handicaps) = (vec![0, others, others], vec![handicap, 1, 1]);
+                let counts = shares(policy, &[1; 3], &Odd { loads, handicaps, ..Odd::default() });
+                assert!(expected.contains(&counts[0]), "{policy:?}, {others}: {counts:?}");
+                assert!(counts[1].abs_diff(counts[2]) < 600, "{policy:?}, {others}: {counts:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_failing_backend_with_the_highest_load_gets_no_trial() {
+    let loads = Odd { loads: vec![9, 1, 1], handicaps: vec![2, 1, 1], ..Odd::default() };
+    for policy in LOAD_AWARE {
         assert_eq!(shares(policy, &[1; 3], &loads)[0], 0, "{policy:?}");
+    }
+}
+
+#[test]
+fn when_all_backends_fail_the_lowest_failure_rate_is_preferred() {
+    let loads = Odd { loads: vec![0, 20], handicaps: vec![1000, 2], ..Odd::default() };
+    for policy in LOAD_AWARE {
+        let counts = shares(policy, &[1; 2], &loads);
+        assert!((300..700).contains(&counts[0]), "{policy:?}: {counts:?}");
     }
 }
 

@@ -218,7 +218,10 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
     fn record_activity(&mut self) {
         let now = time::now();
         self.active_at = now;
-        if now.duration_since(self.reported_at) >= REPORT_EVERY {
+        // The first bytes from the backend show that it is serving, which load balancing needs to
+        // know even if the session then stays idle.
+        let is_first_reply = self.reported.1 == 0 && self.down.moved() > 0;
+        if is_first_reply || now.duration_since(self.reported_at) >= REPORT_EVERY {
             self.reported_at = now;
             self.report();
         }
