@@ -36,6 +36,7 @@ pub use circuit_table::{CircuitTable, SharedCircuit};
 pub use dialogue::{
     Dialogue, Finding, Step, dialogue, grpc_health_request, read_grpc_health, shown,
 };
+pub(crate) use dialogue::{MysqlLogin, MysqlTlsRequest};
 pub use ejection::{Ejection, may_eject, most_out};
 pub use error_rate::{ErrorRate, RequestTotals};
 pub use peers::{CombinedVerdict, NoVotes, VoteSource, join};

@@ -2,6 +2,7 @@
 
 mod grpc;
 mod h2;
+mod mysql;
 
 use std::fmt::Display;
 use std::io;
@@ -20,6 +21,8 @@ use super::plan::BackendProtocol;
 use crate::health::{CheckKind, CheckPlan, Dialogue, Finding, Step, dialogue};
 use crate::net::tls::Originator;
 use crate::net::{self, HeaderVersion, ProxyInfo, TcpOptions, write_header, write_local};
+
+pub(super) use mysql::MysqlTransport;
 
 /// Most bytes of a head that are read.
 const MAX_HEAD: usize = 16 * 1024;
@@ -87,8 +90,12 @@ pub(super) struct Target<'a> {
     pub(super) protocol: BackendProtocol,
 }
 
-/// Checks once.
-pub(super) async fn check(plan: &CheckPlan, target: Target<'_>) -> ProbeResult {
+/// Checks once. `transport` carries state from one MySQL check of this backend to the next.
+pub(super) async fn check(
+    plan: &CheckPlan,
+    target: Target<'_>,
+    transport: &mut MysqlTransport,
+) -> ProbeResult {
     let Some(kind) = &plan.kind else { return ProbeResult::Good("checks are off".to_owned()) };
     let target = match plan.port {
         None => target,
@@ -100,19 +107,13 @@ pub(super) async fn check(plan: &CheckPlan, target: Target<'_>) -> ProbeResult {
     };
     let mut found = None;
     let work = async {
-        let mut stream = match net::connect(target.address, target.tcp).await {
+        if let (CheckKind::Mysql { user }, None) = (kind, target.tls) {
+            return Box::pin(mysql::probe(user, target, transport, &mut found)).await;
+        }
+        let stream = match connect(target).await {
             Ok(stream) => stream,
             Err(error) => return found = Some(error.into()),
         };
-        if let Some(version) = target.send_proxy {
-            let sent = match own_header(version, &stream) {
-                Ok(header) => stream.write_all(&header).await,
-                Err(error) => Err(error),
-            };
-            if let Err(error) = sent {
-                return found = Some(error.into());
-            }
-        }
         let Some(tls) = target.tls else {
             let protocol = target.protocol.agreed(None);
             return probe(kind, ("http", target.name), protocol, stream, &mut found).await;
@@ -136,6 +137,16 @@ pub(super) async fn check(plan: &CheckPlan, target: Target<'_>) -> ProbeResult {
     found.unwrap_or_else(|| ProbeResult::Bad(format!("no answer in {}", Millis(plan.timeout))))
 }
 
+/// Connects to the backend and sends the PROXY header, if it expects one.
+async fn connect(target: Target<'_>) -> io::Result<TcpStream> {
+    let mut stream = net::connect(target.address, target.tcp).await?;
+    if let Some(version) = target.send_proxy {
+        let header = own_header(version, &stream)?;
+        stream.write_all(&header).await?;
+    }
+    Ok(stream)
+}
+
 /// The PROXY header of a connection of our own. Version 2 has a command for it. For version 1 its
 /// specification asks for the connection's own addresses, since some backends refuse `UNKNOWN`.
 fn own_header(version: HeaderVersion, stream: &TcpStream) -> io::Result<Vec<u8>> {
@@ -157,7 +168,7 @@ async fn probe(
     kind: &CheckKind,
     (scheme, name): (&str, &str),
     protocol: BackendProtocol,
-    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    stream: impl AsyncRead + AsyncWrite + Unpin,
     found: &mut Option<ProbeResult>,
 ) {
     if let CheckKind::Http { path, host, expect_status, expect_body } = kind {
@@ -177,7 +188,16 @@ async fn probe(
         *found = Some(ProbeResult::Good("connected".to_owned()));
         return;
     };
-    match converse(&mut *dialogue, &mut stream).await {
+    run_dialogue(&mut *dialogue, stream, found).await;
+}
+
+/// Runs `dialogue`, stores its result in `found`, and then closes the session.
+async fn run_dialogue(
+    dialogue: &mut dyn Dialogue,
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    found: &mut Option<ProbeResult>,
+) {
+    match converse(dialogue, &mut stream).await {
         Ok((finding, farewell)) => {
             *found = Some(finding.into());
             if !farewell.is_empty() {

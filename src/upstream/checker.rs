@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 use tokio::time::sleep_until;
 
 use super::backend::PoolBackend;
-use super::check::{Target, check};
+use super::check::{MysqlTransport, Target, check};
 use super::inner::PoolInner;
 use crate::base::time;
 
@@ -32,9 +32,10 @@ pub(super) async fn run(inner: Arc<PoolInner>, backend: Arc<PoolBackend>, poke: 
         protocol: plan.protocol,
     };
     let mut rng = StdRng::seed_from_u64(inner.seed ^ backend.id);
+    let mut transport = MysqlTransport::default();
     loop {
         let began = time::now();
-        let found = check(&plan.check, target).await;
+        let found = check(&plan.check, target, &mut transport).await;
         let now = time::now();
         inner.apply_check(address, found, now.saturating_duration_since(began), now);
         // Up to a tenth early, never late: nodes that started together drift apart, and a dead

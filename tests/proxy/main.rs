@@ -12,6 +12,7 @@ mod library_tls;
 mod limits;
 mod log;
 mod many;
+mod mysql_check;
 mod relaying;
 mod silent_ends;
 mod starving;

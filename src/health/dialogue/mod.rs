@@ -12,7 +12,7 @@ use super::plan::CheckKind;
 use crate::base::text::steers;
 
 pub use grpc::{grpc_health_request, read_grpc_health};
-use mysql::MysqlLogin;
+pub(crate) use mysql::{MysqlLogin, MysqlTlsRequest};
 use postgresql::PostgresqlStartup;
 use redis::RedisPing;
 use text::TextExchange;
@@ -88,6 +88,16 @@ pub fn shown(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(&bytes[..bytes.len().min(4 * MOST_SHOWN)]);
     let plain = |c: char| if steers(c) { ' ' } else { c };
     text.trim().chars().take(MOST_SHOWN).map(plain).collect()
+}
+
+/// Whether a server's error message says that it accepts only TLS connections. Database proxies and
+/// managed services have no common error code for this.
+fn demands_tls(message: &str) -> bool {
+    let message = message.to_ascii_lowercase();
+    ["ssl required", "ssl is required", "ssl connection required", "ssl connection is required"]
+        .into_iter()
+        .chain(["tls required", "tls is required", "sslmode=require"])
+        .any(|phrase| message.contains(phrase))
 }
 
 /// The bytes before the first zero, and those behind it.

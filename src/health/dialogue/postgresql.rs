@@ -4,7 +4,7 @@
 //!
 //! The messages: <https://www.postgresql.org/docs/current/protocol-message-formats.html>.
 
-use super::{Dialogue, Finding, Step, shown, until_zero};
+use super::{Dialogue, Finding, Step, demands_tls, shown, until_zero};
 
 /// 3.0.
 const VERSION: u32 = 196_608;
@@ -102,6 +102,8 @@ fn judge_error(content: &[u8]) -> Finding {
         // It would let others in: as `pg_isready` sees it, who we are is not its fault.
         b"3D000" | b"42501" => Finding::Up(format!("answers: {text}")),
         state if state.starts_with(b"28") => Finding::Up(format!("answers: {text}")),
+        // PostgreSQL reports this as 28000, but PgBouncer and CockroachDB use 08P01.
+        _ if demands_tls(&text) => Finding::Up(format!("answers: {text}")),
         // Mostly 57P03: it is starting up, shutting down, or recovering.
         state => Finding::Down(format!("{text} ({})", shown(state))),
     }

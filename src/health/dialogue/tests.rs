@@ -118,6 +118,34 @@ fn mysql_gets_a_login_and_an_end_in_order() {
 }
 
 #[test]
+fn a_server_that_requires_tls_is_up() {
+    let greeting = mysql_packet(0, b"\x0a8.4.1\0");
+    for (code, text) in [(3159, "#HY000insecure transport"), (9002, "SSL connection is required.")]
+    {
+        let finding = found(&mysql(), &[&greeting, &mysql_error(2, code, text)]);
+        assert!(matches!(finding, Finding::Up(_)), "{finding:?}");
+    }
+    for (state, text) in [("28000", "no encryption"), ("08P01", "SSL required")] {
+        let finding = found(&postgresql(), &[&pg_error(state, text)]);
+        assert!(matches!(finding, Finding::Up(_)), "{finding:?}");
+    }
+    let other = found(&postgresql(), &[&pg_error("08P01", "pgbouncer cannot connect to server")]);
+    assert!(matches!(other, Finding::Down(_)));
+}
+
+proptest! {
+    #[test]
+    fn a_tls_request_is_sent_only_if_the_mysql_greeting_offers_it(
+        rest in prop::collection::vec(any::<u8>(), 0..40),
+    ) {
+        let greeting = mysql_packet(0, &[&b"\x0a8.4.1\0"[..], &rest].concat());
+        let offered = rest.get(14).is_some_and(|flags| flags & 0x08 != 0);
+        let Step::End { send, .. } = MysqlTlsRequest.read(&greeting) else { panic!("incomplete") };
+        prop_assert_eq!(send.len(), if offered { 36 } else { 0 });
+    }
+}
+
+#[test]
 fn the_errors_of_mysql_mean_down_except_for_too_many_connections() {
     let blocked = "Host '10.0.0.1' is blocked because of many connection errors";
     let down = found(&mysql(), &[&mysql_error(0, 1129, blocked)]);

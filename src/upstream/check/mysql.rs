@@ -1,0 +1,79 @@
+//! The MySQL check, which switches to TLS if the server rejects a plaintext login.
+//!
+//! MySQL negotiates TLS inside its own protocol, so `backend_tls` does not apply. The certificate is
+//! not verified: the check sends no password and reads no data.
+
+use tokio::io::AsyncWriteExt as _;
+
+use super::{ProbeResult, Target, connect, converse, run_dialogue};
+use crate::base::Endpoint;
+use crate::health::{Finding, MysqlLogin, MysqlTlsRequest};
+use crate::net::tls::{OriginatePlan, Originator, Trust};
+
+/// How the next check of a backend logs in. Remembering this avoids a rejected login, and a line in
+/// the server's error log, on every check.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::upstream) enum MysqlTransport {
+    /// Plaintext first, then TLS if the server rejects that.
+    #[default]
+    Plaintext,
+    /// TLS first.
+    Tls,
+    /// Plaintext only, until the server's reply changes. The TLS handshake failed, and repeated
+    /// failures would count toward the server's `max_connect_errors`.
+    TlsFailed,
+}
+
+/// Checks once. `found` always contains the result so far, because the caller may time out.
+pub(super) async fn probe(
+    user: &str,
+    target: Target<'_>,
+    transport: &mut MysqlTransport,
+    found: &mut Option<ProbeResult>,
+) {
+    let before = std::mem::take(transport);
+    if before == MysqlTransport::Tls && probe_over_tls(user, target, transport, found).await {
+        return;
+    }
+    let mut login = MysqlLogin::new(user);
+    match connect(target).await {
+        Ok(stream) => run_dialogue(&mut login, stream, found).await,
+        Err(error) => *found = Some(error.into()),
+    }
+    if !login.should_retry_with_tls() {
+        *transport = MysqlTransport::Plaintext;
+    } else if before == MysqlTransport::TlsFailed {
+        *transport = before;
+    } else if before == MysqlTransport::Plaintext {
+        probe_over_tls(user, target, transport, found).await;
+    }
+}
+
+/// Returns whether the TLS handshake succeeded. If it did not, `found` is unchanged.
+async fn probe_over_tls(
+    user: &str,
+    target: Target<'_>,
+    transport: &mut MysqlTransport,
+    found: &mut Option<ProbeResult>,
+) -> bool {
+    let Ok(mut stream) = connect(target).await else { return false };
+    let Ok((Finding::Up(version), request)) = converse(&mut MysqlTlsRequest, &mut stream).await
+    else {
+        return false;
+    };
+    if stream.write_all(&request).await.is_err() {
+        return false;
+    }
+    let plan = OriginatePlan { trust: Trust::Anybody, server_name: None, certificate: None };
+    let name = target.name.parse().unwrap_or_else(|_| Endpoint::from(target.address));
+    let Ok(stream) = Originator::new(&plan, &name).connect_plainly(stream).await else {
+        // After a working handshake, one failure is more likely a restart than an incompatibility.
+        if found.is_some() {
+            *transport = MysqlTransport::TlsFailed;
+        }
+        return false;
+    };
+    (*transport, *found) = (MysqlTransport::Tls, None);
+    run_dialogue(&mut MysqlLogin::over_tls(user, version), stream, found).await;
+    true
+}

@@ -1,0 +1,125 @@
+//! The MySQL health check against servers that require TLS.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tidegate::health::{CheckKind, CheckPlan};
+use tidegate::upstream::{BackendState, BackendStatus};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+use tokio_rustls::TlsAcceptor;
+
+use crate::support::proxy::{Proxy, plan};
+use crate::support::tls::{Authority, TLS13};
+use crate::support::until;
+
+/// Version 8.4.0 with all lower capability flags set, including `CLIENT_SSL`.
+const GREETING: &[u8] = b"\x0a8.4.0\0\x01\0\0\0abcdefgh\0\xff\xff";
+const OK: &[u8] = b"\0\0\0\x02\0\0\0";
+/// Error 3159, from MySQL with `require_secure_transport`.
+const TLS_REQUIRED: &[u8] = b"\xff\x57\x0c#HY000insecure transport";
+/// Error 1045, from MariaDB 10 with the same setting.
+const ACCESS_DENIED: &[u8] = b"\xff\x15\x04#28000Access denied";
+/// Error 1047, from a Galera node that has lost its cluster.
+const NOT_READY: &[u8] = b"\xff\x17\x04#08S01WSREP is not ready";
+
+#[derive(Clone)]
+struct Server {
+    /// The reply to a plaintext login.
+    rejection: &'static [u8],
+    /// `None`: the TLS handshake fails.
+    acceptor: Option<TlsAcceptor>,
+    /// The reply to the statement.
+    result: &'static [u8],
+    /// For each login, whether it asked for TLS.
+    logins: Arc<Mutex<Vec<bool>>>,
+}
+
+impl Server {
+    fn new(rejection: &'static [u8], result: &'static [u8]) -> Server {
+        let ca = Authority::new();
+        let acceptor = TlsAcceptor::from(Arc::new(ca.server(TLS13, &ca.pair(&["db.example"]))));
+        Server { rejection, acceptor: Some(acceptor), result, logins: Arc::default() }
+    }
+
+    async fn start(self) -> SocketAddr {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                tokio::spawn(self.clone().serve(stream));
+            }
+        });
+        address
+    }
+
+    async fn serve(self, mut stream: TcpStream) -> Option<()> {
+        send(&mut stream, 0, GREETING).await?;
+        let wants_tls = receive(&mut stream, 1).await?[1] & 0x08 != 0;
+        self.logins.lock().push(wants_tls);
+        if !wants_tls {
+            return send(&mut stream, 2, self.rejection).await;
+        }
+        let mut stream = self.acceptor?.accept(stream).await.ok()?;
+        receive(&mut stream, 2).await?;
+        send(&mut stream, 3, OK).await?;
+        receive(&mut stream, 0).await?;
+        send(&mut stream, 1, self.result).await
+    }
+
+    /// The backend's status after four logins, and whether each of them asked for TLS.
+    async fn checked(self) -> (BackendStatus, Vec<bool>) {
+        let logins = Arc::clone(&self.logins);
+        let mut plan = plan(&[self.start().await]);
+        let kind = Some(CheckKind::Mysql { user: "check".into() });
+        plan.pool.check =
+            CheckPlan { kind, interval: Duration::from_millis(10), ..CheckPlan::default() };
+        let proxy = Proxy::of(plan).await;
+        until("four logins", || logins.lock().len() >= 4).await;
+        let status = proxy.snapshot.current().rules[0].pool.snapshot().backends.remove(0);
+        (status, logins.lock()[..4].to_vec())
+    }
+}
+
+async fn send(stream: &mut (impl AsyncWrite + Unpin), sequence: u8, payload: &[u8]) -> Option<()> {
+    stream.write_all(&[&[payload.len() as u8, 0, 0, sequence], payload].concat()).await.ok()?;
+    stream.flush().await.ok()
+}
+
+/// Reads a packet, which must have this sequence number.
+async fn receive(stream: &mut (impl AsyncRead + Unpin), sequence: u8) -> Option<Vec<u8>> {
+    let mut header = [0; 4];
+    stream.read_exact(&mut header).await.ok()?;
+    let mut payload = vec![0; header[0].into()];
+    stream.read_exact(&mut payload).await.ok()?;
+    (header[3] == sequence).then_some(payload)
+}
+
+#[tokio::test]
+async fn a_rejected_plaintext_login_switches_the_check_to_tls() {
+    for rejection in [TLS_REQUIRED, ACCESS_DENIED] {
+        let (status, logins) = Server::new(rejection, OK).checked().await;
+        assert_eq!((status.state, &*status.last_check), (BackendState::Up, "logged in, 8.4.0"));
+        assert_eq!(logins, [false, true, true, true]);
+    }
+}
+
+#[tokio::test]
+async fn a_server_that_rejects_statements_over_tls_is_down() {
+    let (status, _) = Server::new(TLS_REQUIRED, NOT_READY).checked().await;
+    assert_eq!(status.state, BackendState::Down);
+    assert_eq!(status.last_check, "error 1047: WSREP is not ready");
+}
+
+#[tokio::test]
+async fn after_a_failed_handshake_the_plaintext_reply_decides() {
+    for (rejection, state) in
+        [(TLS_REQUIRED, BackendState::Up), (ACCESS_DENIED, BackendState::Down)]
+    {
+        let (status, logins) =
+            Server { acceptor: None, ..Server::new(rejection, OK) }.checked().await;
+        assert_eq!((status.state, logins), (state, vec![false, true, false, false]));
+    }
+}
