@@ -87,6 +87,11 @@ impl Selection<'_> {
             return Err(error);
         }
         self.failed(lease);
+        // The failure only confirms the health check, so clients and logs see the same outcome as
+        // without the attempt.
+        if connect::blames_backend(&error) && self.is_last_resort() {
+            return Ok(DialError::NoBackend);
+        }
         Ok(error)
     }
 }

@@ -277,7 +277,12 @@ impl PoolInner {
             self.ready.send_if_modified(|ready| !std::mem::replace(ready, true));
         }
         let eligibility = state.eligibility(&self.plan, now);
-        if !backends_changed && eligibility == state.eligibility {
+        let last_resort = state.last_resort(&self.plan);
+        let before = self.publisher.current();
+        if !backends_changed
+            && eligibility == state.eligibility
+            && last_resort == before.inputs().last_resort
+        {
             return;
         }
         let set = BackendSet::new(SetInputs {
@@ -285,9 +290,9 @@ impl PoolInner {
             panic_threshold: self.plan.panic_threshold,
             backends: state.backends().map(|entry| Arc::clone(&entry.backend)).collect(),
             eligibility: eligibility.clone(),
+            last_resort,
         });
         state.eligibility = eligibility;
-        let before = self.publisher.current();
         set.mark_in_use(&before);
         if set.panic() != before.panic() {
             let rule = &self.plan.rule;

@@ -67,6 +67,7 @@ impl Pool {
             panic_threshold: plan.panic_threshold,
             backends: Vec::new(),
             eligibility: Vec::new(),
+            last_resort: Vec::new(),
         }));
         let mut inherited = previous.map_or_else(Inherited::default, |old| old.inherited(&plan));
         let names = std::mem::take(&mut inherited.names);
@@ -240,6 +241,11 @@ impl Pool {
     /// Whether some backend may answer a request: not all are down, ejected, drained or without weight.
     pub(crate) fn has_hope(&self) -> bool {
         self.view.load().has_hope()
+    }
+
+    /// Whether all backends are down and connections to them are attempted anyway.
+    pub(crate) fn is_last_resort(&self) -> bool {
+        self.view.load().order().last_resort
     }
 
     pub(super) fn view(&self) -> &View<BackendSet> {

@@ -229,6 +229,11 @@ impl Selection<'_> {
         self.failed.push(lease.address().0);
     }
 
+    /// Whether all backends that may be used are down.
+    pub(super) fn is_last_resort(&mut self) -> bool {
+        self.with_order(|order, _, _| order.last_resort)
+    }
+
     /// For [`Choice::begun`].
     pub(super) fn pick(&self) -> PickSeed {
         self.pick

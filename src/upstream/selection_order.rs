@@ -15,6 +15,8 @@ pub(super) struct SelectionOrder {
     then: Tier,
     /// Too few are healthy, so all are used.
     pub(super) panic: bool,
+    /// All of these backends are down, and are tried in case one has restarted since its last check.
+    pub(super) last_resort: bool,
 }
 
 #[derive(Debug)]
@@ -76,6 +78,7 @@ impl SelectionOrder {
             first: Tier::new(policy, backends, &selection.first),
             then: Tier::new(policy, backends, &selection.then),
             panic: selection.panic,
+            last_resort: false,
         }
     }
 

@@ -15,8 +15,8 @@ use super::status::{BackendState, BackendStatus, PoolStatus};
 use super::verdict_entry::VerdictEntry;
 use crate::base::{BackendAddr, Endpoint};
 use crate::health::{
-    CombinedVerdict, Condition, Ejection, Eligibility, ErrorRate, HealthTracker, RequestTotals,
-    SlowStart, may_eject, most_out,
+    CheckKind, CombinedVerdict, Condition, Ejection, Eligibility, ErrorRate, HealthTracker,
+    RequestTotals, SlowStart, may_eject, most_out,
 };
 use crate::http::RequestCounts;
 
@@ -117,6 +117,17 @@ impl BackendEntry {
         }
     }
 
+    /// Whether the health check does nothing but connect to the traffic port. A client's own connect
+    /// then tests the same thing, and is more recent.
+    fn has_connect_check(&self, plan: &PoolPlan) -> bool {
+        plan.check.kind == Some(CheckKind::Tcp)
+            && match plan.check.port {
+                Some(port) => port == self.address().port(),
+                // Without its own port, the check includes the TLS handshake.
+                None => self.backend.tls.is_none(),
+            }
+    }
+
     fn state(&self, plan: &PoolPlan) -> BackendState {
         if self.health.ejection.until().is_some() || self.health.circuit_open {
             return BackendState::Ejected;
@@ -201,6 +212,20 @@ impl PoolState {
             }
         }
         all
+    }
+
+    /// For each backend in the plan's order, whether it may be tried when no backend is usable.
+    pub(super) fn last_resort(&self, plan: &PoolPlan) -> Vec<bool> {
+        let weighted = |entry: &&BackendEntry| entry.backend.weight > 0 && !self.is_drained(entry);
+        let total = self.backends().filter(weighted).count();
+        // With `max_ejected: 100%`, ejections and open circuits apply to the last backend too.
+        let keeps_all_ejected = most_out(&plan.outlier, total) >= total;
+        let may_try = |entry: &BackendEntry| {
+            entry.combined_verdict(plan) == CombinedVerdict::Bad
+                && entry.has_connect_check(plan)
+                && !(keeps_all_ejected && entry.state(plan) == BackendState::Ejected)
+        };
+        self.backends().map(may_try).collect()
     }
 
     /// Whether all backends had their first check, and all names were resolved or failed to be.

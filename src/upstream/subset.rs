@@ -32,6 +32,8 @@ pub(super) struct SetInputs {
     pub(super) backends: Vec<Arc<PoolBackend>>,
     /// Of the backends, by index.
     pub(super) eligibility: Vec<Eligibility>,
+    /// By index: the backend is down, but may be tried when no other backend can be used.
+    pub(super) last_resort: Vec<bool>,
 }
 
 impl SetInputs {
@@ -43,20 +45,31 @@ impl SetInputs {
 
     /// The order of all backends.
     pub(super) fn order(&self) -> SelectionOrder {
-        let backends: Vec<_> = self.backends.iter().collect();
-        SelectionOrder::new(
-            self.policy,
-            &backends,
-            &select(&self.eligibility, self.panic_threshold),
-        )
+        self.order_where(|_| true)
     }
 
     /// The order of the backends that `mask` allows.
     fn order_of(&self, mask: &Mask) -> SelectionOrder {
-        let both = self.backends.iter().zip(&self.eligibility).enumerate();
-        let subset = both.filter(|(index, _)| mask.allows(*index)).map(|(_, both)| both);
-        let (backends, eligibility): (Vec<_>, Vec<_>) = subset.unzip();
-        SelectionOrder::new(self.policy, &backends, &select(&eligibility, self.panic_threshold))
+        self.order_where(|index| mask.allows(index))
+    }
+
+    fn order_where(&self, allows: impl Fn(usize) -> bool) -> SelectionOrder {
+        let allowed = || (0..self.backends.len()).filter(|index| allows(*index));
+        let backends: Vec<_> = allowed().map(|index| &self.backends[index]).collect();
+        let eligibility: Vec<_> = allowed().map(|index| self.eligibility[index]).collect();
+        let selection = select(&eligibility, self.panic_threshold);
+        if !selection.first.is_empty() {
+            return SelectionOrder::new(self.policy, &backends, &selection);
+        }
+        let as_unchecked = |index: usize| match self.last_resort[index] {
+            true => Eligibility { condition: Condition::Unknown, ..self.eligibility[index] },
+            false => self.eligibility[index],
+        };
+        let eligibility: Vec<_> = allowed().map(as_unchecked).collect();
+        let selection = select(&eligibility, self.panic_threshold);
+        let mut order = SelectionOrder::new(self.policy, &backends, &selection);
+        order.last_resort = !selection.first.is_empty();
+        order
     }
 }
 

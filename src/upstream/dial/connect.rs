@@ -142,7 +142,7 @@ fn broken_tls(fault: impl Into<Box<dyn Error + Send + Sync>>) -> io::Error {
 
 /// Whether an error counts against the backend. Having no local port left for it does not, though
 /// another backend may still be reached.
-fn blames_backend(fault: &DialError) -> bool {
+pub(super) fn blames_backend(fault: &DialError) -> bool {
     match fault {
         DialError::Connect { error, .. } => !fault.is_own_fault() && !net::is_out_of_ports(error),
         _ => true,

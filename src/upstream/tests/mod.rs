@@ -31,6 +31,7 @@ mod ejecting;
 mod grpc;
 mod idle;
 mod keeping;
+mod last_resort;
 mod names;
 mod reloading;
 mod selecting;
@@ -76,7 +77,7 @@ impl Server {
 
 /// Addresses where nothing listens: their sockets are bound and never listen, so that no other
 /// test gets the port.
-struct Dead(#[expect(dead_code, reason = "held for its port")] tokio::net::TcpSocket, SocketAddr);
+struct Dead(tokio::net::TcpSocket, SocketAddr);
 
 fn dead() -> Dead {
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
