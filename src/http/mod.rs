@@ -15,6 +15,7 @@ pub mod authority;
 pub mod chunked;
 pub mod client;
 pub mod compression;
+pub mod connection_auth;
 pub mod cookie;
 pub mod edits;
 pub mod encode;

@@ -20,7 +20,7 @@ use crate::balance::BackendLoad;
 use crate::base::{BackendAddr, Endpoint, time};
 use crate::health::{BreakerPlan, RequestTotals, SharedCircuit};
 use crate::http::RequestStats;
-use crate::net::tls::Originator;
+use crate::net::tls::{OriginatePlan, Originator};
 use crate::traffic::{AdaptiveCap, Pacer, PermitStore, SharedCap};
 
 /// What is to know when a place at a backend comes free: the queue of connections that wait for
@@ -204,6 +204,8 @@ pub(super) struct PoolBackend {
     pub(super) shared_cap: Option<Arc<SharedCap>>,
     /// TLS towards it.
     pub(super) tls: Option<Arc<Originator>>,
+    /// The settings behind `tls`, which can be compared across reloads.
+    pub(super) tls_plan: Option<Arc<OriginatePlan>>,
     /// Connections begin with a PROXY header, so that each belongs to one client.
     pub(super) names_clients: bool,
     /// It can be chosen, by the backend set that was published last.
@@ -331,6 +333,7 @@ impl PoolBackend {
             cap: self.cap,
             shared_cap: self.shared_cap.clone(),
             tls: self.tls.clone(),
+            tls_plan: self.tls_plan.clone(),
             adaptive: self.adaptive.clone(),
             measures_latency: self.measures_latency,
             names_clients: self.names_clients,

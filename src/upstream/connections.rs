@@ -7,6 +7,7 @@ use super::backend::Lease;
 use super::idle::{IdleConnections, IdleLimits};
 use super::plan::BackendProtocol;
 use super::pool::Pool;
+use super::private::PrivateScope;
 use super::shared::{SharedBackend, SharedConnections};
 use crate::net::{MessageStream, SharedStream};
 
@@ -40,7 +41,9 @@ pub(crate) enum Found {
     /// Nothing: it needs a connection of its own.
     Nothing,
     /// As before, and by HTTP/1.1 where the backend may choose.
-    NothingForWebsocket,
+    NothingByHttp1,
+    /// Nothing yet: a new HTTP/2 connection is to be stored in this scope.
+    Private(Box<PrivateScope>),
 }
 
 impl Default for WorkerConnections {
@@ -93,7 +96,7 @@ impl WorkerConnections {
             && wanted.websocket
             && !taken.as_ref().is_some_and(|(stream, _)| stream.takes_websockets())
         {
-            return self.find_idle(lease, now, wanted, Found::NothingForWebsocket);
+            return self.find_idle(lease, now, wanted, Found::NothingByHttp1);
         }
         match taken {
             Some((stream, reused)) => {

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::backend::{Lease, PoolBackend};
+use super::backend::{BackendCounters, Lease, PoolBackend};
 use super::capped_idle::CappedIdle;
 use crate::net::MaybeTlsStream;
 
@@ -66,7 +66,7 @@ struct IdleConnection {
 }
 
 #[derive(Debug)]
-enum IdleStream {
+pub(super) enum IdleStream {
     Uncapped(MaybeTlsStream),
     /// Other threads may end it.
     Capped(Arc<MaybeTlsStream>),
@@ -97,12 +97,8 @@ impl IdleConnections {
         let idle = self.by_backend.get_mut(&key(lease.backend()))?;
         while let Some(IdleConnection { stream, until }) = idle.connections.pop() {
             self.total -= 1;
-            let stream = match stream {
-                _ if until <= now => None,
-                IdleStream::Uncapped(stream) => Some(stream),
-                IdleStream::Capped(stream) => idle.backend.counters.idle.take(stream),
-            };
-            if let Some(mut stream) = stream
+            if now < until
+                && let Some(mut stream) = stream.take(&idle.backend.counters)
                 && stream.is_quiet(ask_kernel)
             {
                 return Some(stream);
@@ -127,10 +123,7 @@ impl IdleConnections {
         if idle.connections.len() >= self.limits.per_backend {
             return;
         }
-        let stream = match backend.cap {
-            None => IdleStream::Uncapped(stream),
-            Some(_) => IdleStream::Capped(backend.counters.idle.add(stream)),
-        };
+        let stream = IdleStream::new(stream, backend);
         let until = now + self.limits.timeout.min(Duration::from_secs(rest.into()));
         idle.connections.push(IdleConnection { stream, until });
         self.total += 1;
@@ -156,6 +149,21 @@ impl IdleConnections {
 }
 
 impl IdleStream {
+    pub(super) fn new(stream: MaybeTlsStream, backend: &PoolBackend) -> Self {
+        match backend.cap {
+            None => IdleStream::Uncapped(stream),
+            Some(_) => IdleStream::Capped(backend.counters.idle.add(stream)),
+        }
+    }
+
+    /// The connection, unless it was closed to stay within the backend's connection limit.
+    pub(super) fn take(self, counters: &BackendCounters) -> Option<MaybeTlsStream> {
+        match self {
+            IdleStream::Uncapped(stream) => Some(stream),
+            IdleStream::Capped(stream) => counters.idle.take(stream),
+        }
+    }
+
     fn has_ended(&self) -> bool {
         matches!(self, IdleStream::Capped(stream) if CappedIdle::has_ended(stream))
     }

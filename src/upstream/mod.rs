@@ -21,6 +21,7 @@
 //! ```
 //!
 //! Where backends speak HTTP/2, it takes a stream of a connection that many share (`shared`).
+//! Connections that have carried NTLM or Negotiate stay with their client (`private`).
 
 mod backend;
 mod backend_set;
@@ -38,6 +39,7 @@ mod kept;
 mod measuring;
 pub mod plan;
 mod pool;
+mod private;
 mod probe;
 mod probe_right;
 mod queue;
@@ -60,6 +62,7 @@ pub use dial::{DialError, Dialed, Preamble};
 pub(crate) use kept::KeptBackend;
 pub use plan::{BackendPlan, BackendProtocol, OnDown, PoolPlan, QueuePlan};
 pub use pool::Pool;
+pub(crate) use private::{Owner, PrivateConnections, PrivateScope};
 pub(crate) use queue::QueueEntry;
 pub(crate) use selection::{Choice, Waiting, WaitingDialError};
 pub(crate) use session_health::CutReason;

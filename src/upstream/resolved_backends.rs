@@ -191,6 +191,7 @@ impl PoolInner {
                     offered => originator.offering(offered),
                 })
             }),
+            tls_plan: configured.tls.clone(),
             breaker: self.plan.breaker.filter(BreakerPlan::opens),
             request_cap: self.request_cap.clone(),
             probe_cap: self.probe_cap(stable_id),

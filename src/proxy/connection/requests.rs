@@ -4,6 +4,7 @@ use crate::http::client::{Connection, Scheme};
 use crate::net::{HeaderVersion, MaybeTlsStream, MessageStream};
 use crate::proxy::http::{ClientFacts, ClientProtocol, HttpClient};
 use crate::proxy::session_record::SessionRecord;
+use crate::upstream::PrivateConnections;
 
 use super::{Admitted, Authenticated, Client};
 
@@ -24,7 +25,8 @@ impl Authenticated {
         let scheme = if session.is_some() { Scheme::Https } else { Scheme::Http };
         let connection =
             Connection { peer: address.ip(), scheme, port: record.listener.address.0.port() };
-        let facts = ClientFacts { connection, identity, _permit: permit, proxy_headers };
+        let private = PrivateConnections::default();
+        let facts = ClientFacts { connection, identity, _permit: permit, proxy_headers, private };
         let stream = MaybeTlsStream::over(peer.0.stream, session);
         HttpClient { stream: MessageStream::new(stream, peeked), facts, protocol }
     }

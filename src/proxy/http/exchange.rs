@@ -47,6 +47,7 @@ mod coding;
 mod converse;
 mod grpc;
 mod permit;
+mod private;
 mod refused;
 mod retry;
 mod sticky;
@@ -211,6 +212,7 @@ impl Exchange<'_> {
             };
             return self.answer(own).await;
         };
+        self.scope_connections(&route, groups);
         let pool = self.pool(&route, groups);
         let Some(pool) = pool else { return self.answer(backend_fault(503, "no_backend")).await };
         let bandwidth = ClientBandwidth::of(self.session, self.rule, self.request);
@@ -437,10 +439,11 @@ impl Exchange<'_> {
         let worker = &self.session.listener.worker;
         let websocket = self.request.upgrade.is_some();
         let wanted = Wanted { once: !self.request.is_repeatable(), websocket };
-        move |lease, now| match reuse {
-            true => worker.http.lock().connections.find(pool, lease, now, wanted),
-            false if websocket => Found::NothingForWebsocket,
-            false => Found::Nothing,
+        move |lease, now| match &self.tries.private {
+            Some(private) => private.find(pool, lease, now, self.request.grpc.is_some()),
+            None if reuse => worker.http.lock().connections.find(pool, lease, now, wanted),
+            None if websocket => Found::NothingByHttp1,
+            None => Found::Nothing,
         }
     }
 
@@ -559,6 +562,6 @@ mod tests {
     fn a_request_under_way_is_small() {
         let size = future_size(Exchange::run);
         println!("run {size}, exchange {}", size_of::<Exchange<'_>>());
-        assert!(size <= 1360, "{size} bytes");
+        assert!(size <= 1368, "{size} bytes");
     }
 }

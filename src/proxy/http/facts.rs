@@ -4,6 +4,7 @@ use crate::base::Identity;
 use crate::http::client::Connection;
 use crate::net::HeaderVersion;
 use crate::traffic::Permit;
+use crate::upstream::PrivateConnections;
 
 /// What is known of a client before its first request.
 pub(in crate::proxy) struct ClientFacts {
@@ -12,6 +13,8 @@ pub(in crate::proxy) struct ClientFacts {
     pub(in crate::proxy) _permit: Option<Box<Permit>>,
     /// Of version 1 and 2, where a pool of the rule asks for them.
     pub(in crate::proxy) proxy_headers: Option<Box<[Vec<u8>; 2]>>,
+    /// Backend connections that only this client may use. They close when this is dropped.
+    pub(in crate::proxy) private: PrivateConnections,
 }
 
 impl ClientFacts {

@@ -45,6 +45,11 @@ impl<'a> Upload<'a> {
         self.body.is_none() && !self.cut
     }
 
+    /// Whether part of the body is still to be forwarded.
+    pub(super) fn has_rest(&self) -> bool {
+        self.body.is_some()
+    }
+
     /// Whether all that the backend has got was kept.
     pub(super) fn is_kept(&self) -> bool {
         self.kept

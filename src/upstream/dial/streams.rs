@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::DialError;
 use crate::base::time;
+use crate::net::h2::SharedConnection;
 use crate::net::{MessageStream, SharedStream};
 use crate::upstream::backend::{Lease, PoolBackend};
 use crate::upstream::connections::Found;
@@ -38,14 +39,20 @@ impl Pool {
             let given = match find(&lease, began) {
                 Found::Ready { stream, reused } => return Ok((lease, stream, reused, connecting)),
                 Found::Shared(shared) => match shared.stream(deadline).await {
-                    Ok(Given::Nothing) => self.open_own(lease.backend(), header, deadline).await,
+                    Ok(Given::Nothing) => {
+                        self.open_own(lease.backend(), header, deadline, drop).await
+                    }
                     given => given,
                 },
-                Found::NothingForWebsocket if self.plan().protocol == BackendProtocol::Auto => {
-                    self.open_own(&lease.backend().by_http1(), header, deadline).await
+                Found::NothingByHttp1 if self.plan().protocol == BackendProtocol::Auto => {
+                    self.open_own(&lease.backend().by_http1(), header, deadline, drop).await
                 }
-                Found::Nothing | Found::NothingForWebsocket => {
-                    self.open_own(lease.backend(), header, deadline).await
+                Found::Nothing | Found::NothingByHttp1 => {
+                    self.open_own(lease.backend(), header, deadline, drop).await
+                }
+                Found::Private(scope) => {
+                    let keep = |connection| scope.put_http2(&lease, connection);
+                    self.open_own(lease.backend(), header, deadline, keep).await
                 }
             };
             connecting += time::now().saturating_duration_since(began);
@@ -64,18 +71,23 @@ impl Pool {
         Err(last_error.unwrap_or(DialError::NoBackend).into())
     }
 
-    /// A new connection, or the one stream of it, which ends with it.
+    /// Opens a connection that no other client uses. For HTTP/2 it returns the first stream and passes
+    /// the connection to `keep`; a dropped connection closes after that stream.
     async fn open_own(
         &self,
         backend: &PoolBackend,
         header: &[u8],
         deadline: Instant,
+        keep: impl FnOnce(SharedConnection),
     ) -> Result<Given, DialError> {
         let nobody = Weak::<SharedBackend>::new();
         Ok(match open(self, backend, header, deadline, nobody).await? {
             Opened::Own(stream) => Given::Own(stream),
             Opened::Shared(mut connection) => match connection.take_stream() {
-                Some(stream) => Given::Stream(stream, false),
+                Some(stream) => {
+                    keep(connection);
+                    Given::Stream(stream, false)
+                }
                 None => Given::Nothing,
             },
         })

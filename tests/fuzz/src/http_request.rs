@@ -5,6 +5,7 @@
 use std::net::IpAddr;
 
 use tidegate::http::client::{Connection, Origin, Scheme};
+use tidegate::http::connection_auth::{has_credentials, names_scheme, remove_close_option};
 use tidegate::http::edits::Edits;
 use tidegate::http::error::HeadError;
 use tidegate::http::field_name::Role;
@@ -99,6 +100,17 @@ fn sent_on(head: &RequestHead<'_>, trusted: bool, disclosure: Disclosure) {
     let count = |role| again.fields.iter().filter(|field| Role::of(field.name) == role).count();
     assert_eq!(count(Role::Host), 1, "{text}");
     assert!(count(Role::ContentLength) + count(Role::TransferEncoding) <= 1, "{text}");
+
+    // A connection is private exactly if the backend parses connection-bound credentials.
+    let logs_in = again.fields.iter().any(|field| {
+        let name = field.name.to_ascii_lowercase();
+        matches!(&*name, "authorization" | "proxy-authorization") && names_scheme(field.value)
+    });
+    assert_eq!(has_credentials(&sent), logs_in, "{text}");
+    let mut closing = Vec::new();
+    write_request(&mut closing, head, &RequestHop { keep_alive: false, ..hop });
+    remove_close_option(&mut closing);
+    assert_eq!(closing, sent, "{text}");
 
     match hyper_peer::request(&sent) {
         Some(theirs) => {

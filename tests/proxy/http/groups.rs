@@ -9,7 +9,7 @@ use tidegate::upstream::PoolPlan;
 
 use super::*;
 
-fn route(groups: &[(u32, SocketAddr)]) -> RoutePlan {
+pub(super) fn route(groups: &[(u32, SocketAddr)]) -> RoutePlan {
     let group = |(place, (weight, backend)): (usize, &(u32, SocketAddr))| {
         let rule = format!("web/app#{}", place + 1).as_str().into();
         let check = CheckPlan { interval: Duration::from_millis(10), ..CheckPlan::default() };

@@ -21,6 +21,7 @@ mod breaking;
 mod chain;
 mod changes;
 mod compression;
+mod connection_auth;
 mod counts;
 mod early;
 mod framing;

@@ -24,13 +24,15 @@ use super::super::own::Own;
 use super::super::record::Moved;
 use super::super::upload::{Upload, UploadError};
 use super::coding::Recoding;
+use super::private::Reuse;
 use super::{Exchange, Fault};
 
 /// The head of an answer has been passed on.
 pub(super) struct Begun {
     pub(super) told: Told,
-    /// Seconds within which the backend takes another request; 0: it takes none.
-    pub(super) rest: u8,
+    pub(super) reuse: Reuse,
+    /// The rest of the request body is to be forwarded after the response.
+    pub(super) finishes_upload: bool,
     pub(super) switched: bool,
     pub(super) body: Option<Body<'static>>,
 }
@@ -243,6 +245,8 @@ impl Exchange<'_> {
                 head.fields.iter().any(|field| field.name.eq_ignore_ascii_case("retry-after"));
             return (0, Taken::Left { status: head.status, later, grpc: None });
         }
+        let reuse = self.reuse_after(&head);
+        let finishes_upload = !whole && self.finishes_upload(reuse);
         let edits = &route.response_edits;
         let recoding = self.recoding(&head, &edits.edits);
         let fields = recoding.as_ref().map(|recoding| recoding.fields(&head));
@@ -267,7 +271,7 @@ impl Exchange<'_> {
         let hop = ResponseHop {
             version: self.request.version,
             // Behind an early answer nobody knows whether the client sends the rest.
-            keep_alive: whole && self.may_go_on(),
+            keep_alive: (whole || finishes_upload) && self.may_go_on(),
             date: &|out| {
                 out.extend_from_slice(worker.http.lock().date(time::unix_ms()).as_bytes());
             },
@@ -281,7 +285,7 @@ impl Exchange<'_> {
             },
         };
         let told = write_response(out, &head, &hop);
-        let (length, rest, status) = (head.length, head.rest, head.status);
+        let (length, status) = (head.length, head.status);
         if interim {
             // An error shows when the answer itself is sent.
             let _ = self.client.send(cx, out);
@@ -325,7 +329,7 @@ impl Exchange<'_> {
         }
         // An error shows when the rest is sent, or when the next request is read.
         let _ = self.client.send_with_body(cx, out, first);
-        (used, Taken::Begun(Begun { told, rest, switched, body }))
+        (used, Taken::Begun(Begun { told, reuse, finishes_upload, switched, body }))
     }
 
     /// What is wrong with the answer to a WebSocket that this proxy has offered. Its client would take

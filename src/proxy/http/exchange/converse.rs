@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use crate::base::time;
 use crate::http::message::{Framing, Version};
+use crate::net::body::Passed;
 use crate::proxy::outcome::{Outcome, Reason, Side};
 
 use super::super::bandwidth::ClientBandwidth;
@@ -49,7 +50,7 @@ impl Exchange<'_> {
                 kept,
             };
             let (backend, counted) = (&mut conversation.backend, &mut conversation.counted);
-            let Begun { told, rest, switched, body } = match self
+            let Begun { told, reuse, finishes_upload, switched, body } = match self
                 .begin(backend, lease, (&mut upload, counted), (expected, conversation.reached))
                 .await
             {
@@ -92,7 +93,7 @@ impl Exchange<'_> {
             // Boxed: it takes more room than all that comes before it.
             let carried = {
                 let carrying = left.map(|left| {
-                    let bodies = (&mut upload, left.paced(pacers), counted);
+                    let bodies = (&mut upload, left.paced(pacers), &mut *counted);
                     Box::pin(self.carry(backend, (lease, began), bodies))
                 });
                 match carrying {
@@ -121,18 +122,19 @@ impl Exchange<'_> {
                     after => after,
                 });
             }
+            if finishes_upload {
+                // Boxed: it is rare, and other requests need no room for it.
+                Box::pin(self.finish_upload(backend, &mut upload)).await;
+                self.record.count(counted, upload.passed(), Passed::default());
+            }
             match self.tries.reason {
                 None => self.record.finish_ok(),
                 Some(reason) => self.record.finish_as(reason, Side::Upstream),
             }
             let whole = upload.is_whole() && !has_gap;
-            if whole && rest > 0 && self.options().reuse_backends && backend.is_quiet(false) {
-                let worker = &self.session.listener.worker;
+            if whole {
                 let Conversation { backend, lease, .. } = conversation;
-                if let Some((stream, _)) = backend.into_connection() {
-                    let ended = self.record.ended();
-                    worker.http.lock().connections.idle.put(lease, stream, ended, rest);
-                }
+                self.keep_connection(lease, backend, reuse, self.record.ended());
             }
             Ok(if whole && told.keep_alive {
                 After::Next(self.record.ended())

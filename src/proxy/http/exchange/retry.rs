@@ -54,6 +54,8 @@ impl Exchange<'_> {
                 Ok(reached) => {
                     let (reused, address) = (reached.reused, reached.lease.address().0);
                     let shared = reached.stream.is_shared();
+                    // No other connection has this one's login, so a retry would only get a 401.
+                    self.tries.open &= !(reused && self.tries.private.is_some());
                     match self.converse(reached.into(), bandwidth).await {
                         // As without retries: no backend is to blame that its connection had ended.
                         Err(Fault::Unheard) if shared && refusals < MOST_REFUSALS => {
@@ -289,11 +291,13 @@ impl Exchange<'_> {
             let mut space = FieldSpace::new();
             let method = self.request.texts.method();
             match parse_response(bytes, &mut space, &HeadLimits::default(), method) {
-                Ok(Some(head)) => (head.length, Some((self.judged(&head), head.body, head.rest))),
+                Ok(Some(head)) => {
+                    (head.length, Some((self.judged(&head), head.body, self.reuse_after(&head))))
+                }
                 _ => (0, None),
             }
         });
-        let Poll::Ready(Ok(Some(Some((status, body, rest))))) = polled else { return };
+        let Poll::Ready(Ok(Some(Some((status, body, reuse))))) = polled else { return };
         lease.report_failed_answer(self.sent_at(began), status, Duration::ZERO);
         let body: Option<Body<'_>> = match body {
             Framing::None => None,
@@ -304,12 +308,8 @@ impl Exchange<'_> {
         let ended = body.is_none_or(|mut body| {
             matches!(body.poll_discard(cx, &mut backend), Poll::Ready(Ok(())))
         });
-        let reuse = self.options().reuse_backends && rest > 0 && whole && ended;
-        if reuse && backend.is_quiet(false) {
-            let worker = &self.session.listener.worker;
-            if let Some((stream, _)) = backend.into_connection() {
-                worker.http.lock().connections.idle.put(lease, stream, time::now(), rest);
-            }
+        if whole && ended {
+            self.keep_connection(lease, backend, reuse, time::now());
         }
     }
 }

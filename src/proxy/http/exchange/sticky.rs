@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::http::cookie::is_private;
 use crate::http::edits::Edits;
 use crate::http::message::ResponseHead;
-use crate::upstream::{BackendFilter, Choice, Lease, Pool};
+use crate::upstream::{BackendFilter, Choice, KeptBackend, Lease, Pool};
 
 use super::super::rule::{Groups, Route};
 use super::super::sticky::Binding;
@@ -16,6 +16,11 @@ impl Exchange<'_> {
     /// The pool for the request, of `route`: the one that its client keeps, else one by weight. A group
     /// without weight keeps nobody.
     pub(super) fn pool<'r>(&self, route: &'r Route, groups: &'r Groups) -> Option<&'r Arc<Pool>> {
+        if let Some(backend) = self.private_backend()
+            && let Some(own) = groups.pools().find(|pool| pool.has(backend) && pool.has_hope())
+        {
+            return Some(own);
+        }
         let binding = self.request.binding.as_ref().filter(|_| groups.pools().len() > 1);
         if let Some(Binding::Hash(hash)) = binding {
             let mut hash = *hash;
@@ -54,10 +59,16 @@ impl Exchange<'_> {
             repeatable: self.request.is_repeatable(),
             ..pool.any_for(self.request.client)
         };
-        match &self.request.binding {
+        let choice = match &self.request.binding {
             Some(binding) => binding.apply(choice),
             None => choice,
-        }
+        };
+        Choice { kept: self.private_backend().or(choice.kept), ..choice }
+    }
+
+    /// The backend that has the client's login. It takes precedence over sticky sessions.
+    fn private_backend(&self) -> Option<&KeptBackend> {
+        self.tries.private.as_ref()?.backend.as_ref()
     }
 
     /// The request goes to the backend of `lease`, one of `pool`.

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Instant;
 
 use crate::net::MessageStream;
-use crate::upstream::{Lease, Reached};
+use crate::upstream::{Lease, PrivateScope, Reached};
 
 use super::super::record::Moved;
 
@@ -44,7 +44,7 @@ impl From<Reached> for Conversation {
     }
 }
 
-/// The tries of one request. Without retries nothing of it is ever used.
+/// The attempts of one request. Without retries, only `private` is used.
 #[derive(Default)]
 pub(in crate::proxy::http) struct Tries {
     pub(super) made: u32,
@@ -65,6 +65,8 @@ pub(in crate::proxy::http) struct Tries {
     pub(super) parked: Vec<Conversation>,
     /// Why the answer of an earlier try is passed on in place of the last one's.
     pub(super) reason: Option<&'static str>,
+    /// Set if the request must not use connections that other clients share.
+    pub(super) private: Option<Box<PrivateScope>>,
 }
 
 impl Tries {

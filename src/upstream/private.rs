@@ -1,0 +1,223 @@
+//! Backend connections that belong to one client connection.
+//!
+//! NTLM and Negotiate authenticate the backend connection, so any later request on it runs as that
+//! user. Such a connection never enters a worker's shared pool. It is stored with the client
+//! connection, serves that client's next requests, and closes with it.
+//!
+//! Connections are matched by address and transport settings rather than by pool. A login therefore
+//! persists across reloads and applies to all routes that use the backend.
+
+use std::net::IpAddr;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use super::backend::{BackendCounters, Lease};
+use super::connections::Found;
+use super::idle::IdleStream;
+use super::kept::KeptBackend;
+use super::plan::BackendProtocol;
+use super::pool::Pool;
+use crate::net::h2::SharedConnection;
+use crate::net::tls::OriginatePlan;
+use crate::net::{MaybeTlsStream, SharedStream};
+
+/// Maximum number of private connections kept per client connection. Beyond it, the least recently
+/// used one is closed.
+const MAX_CONNECTIONS: usize = 32;
+
+/// Ordered from least to most recently used.
+type Entries = Arc<Mutex<Vec<Entry>>>;
+
+/// The private connections of one client connection. Allocates on first use.
+#[derive(Debug, Default)]
+pub(crate) struct PrivateConnections(OnceLock<Entries>);
+
+/// Separates the logins within one client connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Owner {
+    /// The client IP of the request. A trusted proxy may send several clients over one connection.
+    pub(crate) client: IpAddr,
+    /// The connection leads to a forward-auth service, which may share its address with a backend.
+    pub(crate) is_auth_service: bool,
+}
+
+/// One request's access to the private connections of its owner.
+#[derive(Clone, Debug)]
+pub(crate) struct PrivateScope {
+    entries: Entries,
+    owner: Owner,
+    /// The request carries connection-bound credentials.
+    has_credentials: bool,
+    /// The backend to which the owner already has a connection.
+    pub(crate) backend: Option<KeptBackend>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    owner: Owner,
+    destination: Destination,
+    connection: Connection,
+    /// The last response was a challenge, so the connection expects credentials next.
+    is_challenged: bool,
+    /// When the backend's `Keep-Alive` timeout is about to close the connection.
+    expires: Option<Instant>,
+}
+
+/// Everything that determines how a connection was established.
+#[derive(Debug, PartialEq)]
+struct Destination {
+    backend: KeptBackend,
+    tls: Option<Arc<OriginatePlan>>,
+    has_proxy_header: bool,
+}
+
+#[derive(Debug)]
+enum Connection {
+    /// Stored only while it is idle.
+    Http1(IdleStream, Arc<BackendCounters>),
+    /// Stays stored while it carries requests.
+    Http2(Box<SharedConnection>),
+}
+
+impl PrivateConnections {
+    /// The scope for a request to one of `pools`, or `None` if the request can use shared
+    /// connections: it has no connection-bound credentials and continues no login.
+    pub(crate) fn scope_for<'p, I: Iterator<Item = &'p Arc<Pool>>>(
+        &self,
+        owner: Owner,
+        has_credentials: bool,
+        pools: impl Fn() -> I,
+    ) -> Option<Box<PrivateScope>> {
+        let backend = self.0.get().and_then(|entries| {
+            let entries = entries.lock();
+            let index = best(&entries, has_credentials, |entry| {
+                entry.owner == owner && pools().any(|pool| pool.has(&entry.destination.backend))
+            })?;
+            Some(entries[index].destination.backend)
+        });
+        (has_credentials || backend.is_some())
+            .then(|| Box::new(PrivateScope { has_credentials, backend, ..self.scope(owner) }))
+    }
+
+    /// A scope in which to store a connection whose response was a challenge.
+    pub(crate) fn scope(&self, owner: Owner) -> PrivateScope {
+        let entries = Arc::clone(self.0.get_or_init(Arc::default));
+        PrivateScope { entries, owner, has_credentials: false, backend: None }
+    }
+}
+
+impl PrivateScope {
+    /// The owner's connection to the backend of `lease`, or else how to open one. `needs_http2`
+    /// applies to `backend_protocol: auto`, which otherwise uses HTTP/1.1 because IIS rejects
+    /// connection-bound authentication over HTTP/2.
+    pub(crate) fn find(
+        &self,
+        pool: &Pool,
+        lease: &Lease,
+        now: Instant,
+        needs_http2: bool,
+    ) -> Found {
+        let (destination, protocol) = (Destination::of(lease), pool.plan().protocol);
+        let may_use_http2 = match protocol {
+            BackendProtocol::Auto => needs_http2,
+            protocol => protocol == BackendProtocol::Http2,
+        };
+        let is_usable = |entry: &Entry| {
+            let fits = match &entry.connection {
+                Connection::Http1(..) => protocol != BackendProtocol::Http2,
+                Connection::Http2(_) => may_use_http2,
+            };
+            fits && entry.owner == self.owner && entry.destination == destination
+        };
+        let mut entries = self.entries.lock();
+        entries.retain(|entry| entry.expires.is_none_or(|expires| now < expires));
+        while let Some(index) = best(&entries, self.has_credentials, is_usable) {
+            let entry = entries.remove(index);
+            match entry.connection {
+                Connection::Http1(stream, counters) => {
+                    // It may have been idle for long, so ask the kernel whether it is still open.
+                    if let Some(mut stream) = stream.take(&counters)
+                        && stream.is_quiet(true)
+                    {
+                        return Found::Ready { stream: stream.into(), reused: true };
+                    }
+                }
+                Connection::Http2(mut connection) => {
+                    // Without a free stream the connection is dropped. Its requests still complete.
+                    if let Some(stream) = connection.take_stream() {
+                        entries.push(Entry { connection: Connection::Http2(connection), ..entry });
+                        let stream: Box<dyn SharedStream> = Box::new(stream);
+                        return Found::Ready { stream: stream.into(), reused: true };
+                    }
+                }
+            }
+        }
+        match may_use_http2 {
+            true => Found::Private(Box::new(self.clone())),
+            false => Found::NothingByHttp1,
+        }
+    }
+
+    /// Stores an HTTP/1.1 connection after a complete exchange, and releases `lease`. `rest` is the
+    /// number of seconds for which the backend keeps it open; `u8::MAX` means unknown.
+    pub(crate) fn put(
+        &self,
+        lease: Lease,
+        stream: MaybeTlsStream,
+        (now, rest): (Instant, u8),
+        is_challenged: bool,
+    ) {
+        let backend = lease.backend();
+        let stream = IdleStream::new(stream, backend);
+        self.insert(Entry {
+            owner: self.owner,
+            destination: Destination::of(&lease),
+            connection: Connection::Http1(stream, Arc::clone(&backend.counters)),
+            is_challenged,
+            expires: (rest < u8::MAX).then(|| now + Duration::from_secs(rest.into())),
+        });
+    }
+
+    /// Stores a new HTTP/2 connection.
+    pub(super) fn put_http2(&self, lease: &Lease, connection: SharedConnection) {
+        self.insert(Entry {
+            owner: self.owner,
+            destination: Destination::of(lease),
+            connection: Connection::Http2(Box::new(connection)),
+            is_challenged: false,
+            expires: None,
+        });
+    }
+
+    fn insert(&self, entry: Entry) {
+        let mut entries = self.entries.lock();
+        if entries.len() >= MAX_CONNECTIONS {
+            entries.remove(0);
+        }
+        entries.push(entry);
+    }
+}
+
+impl Destination {
+    fn of(lease: &Lease) -> Self {
+        let backend = lease.backend();
+        Destination {
+            backend: lease.kept(),
+            tls: backend.tls_plan.clone(),
+            has_proxy_header: backend.names_clients,
+        }
+    }
+}
+
+/// The index of the best entry that `matches`. Credentials go to a connection that expects them, and
+/// other requests to one that does not; the most recently used one wins a tie.
+fn best(
+    entries: &[Entry],
+    has_credentials: bool,
+    matches: impl Fn(&Entry) -> bool,
+) -> Option<usize> {
+    let preferred = |entry: &Entry| entry.is_challenged == has_credentials && matches(entry);
+    entries.iter().rposition(preferred).or_else(|| entries.iter().rposition(&matches))
+}

@@ -1,0 +1,359 @@
+//! NTLM and Negotiate: a login works, and its backend connection serves no other client.
+
+use std::num::NonZeroU32;
+
+use bytes::Bytes;
+use h2::client::SendRequest;
+use tidegate::balance::Policy;
+use tidegate::http::retry::RetryPlan;
+use tidegate::net::HeaderVersion;
+use tidegate::net::tls::Trust;
+use tidegate::upstream::BackendProtocol;
+
+use super::*;
+use crate::support::tls::{Authority, TLS13, originate};
+use crate::support::until;
+
+/// The authentication state of one backend connection.
+#[derive(Default)]
+struct Login {
+    is_challenged: bool,
+    user: Option<String>,
+}
+
+impl Login {
+    /// The status, the challenge and the body for a request with these credentials.
+    fn respond(&mut self, credentials: Option<&str>) -> (u16, Option<&'static str>, String) {
+        match credentials.and_then(|credentials| credentials.split_once(' ')) {
+            Some((_, "hello")) => {
+                *self = Login { is_challenged: true, user: None };
+                return (401, Some("NTLM nonce"), "challenge".into());
+            }
+            Some((_, "ticket")) => self.user = Some("kerberos".into()),
+            Some((_, user)) if self.is_challenged => self.user = Some(user.into()),
+            _ => {}
+        }
+        self.is_challenged = false;
+        match &self.user {
+            Some(user) => (200, None, format!("mailbox of {user}")),
+            None => (401, Some("Digest realm=\"a\", nTlM"), "anonymous".into()),
+        }
+    }
+}
+
+/// A backend that authenticates connections.
+pub(super) struct Site {
+    pub(super) address: SocketAddr,
+    open: Arc<AtomicUsize>,
+}
+
+impl Site {
+    pub(super) async fn start() -> Site {
+        Site::serving(serve_http1).await
+    }
+
+    async fn serving<F: Future<Output = ()> + Send + 'static>(
+        serve: impl Fn(TcpStream) -> F + Send + 'static,
+    ) -> Site {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let site = Site { address: listener.local_addr().unwrap(), open: Arc::default() };
+        let open = Arc::clone(&site.open);
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                open.fetch_add(1, Ordering::SeqCst);
+                let (serving, open) = (serve(stream), Arc::clone(&open));
+                tokio::spawn(async move {
+                    serving.await;
+                    open.fetch_sub(1, Ordering::SeqCst);
+                });
+            }
+        });
+        site
+    }
+
+    async fn has_open_connections(&self, count: usize) {
+        until("the number of connections", || self.open.load(Ordering::SeqCst) == count).await;
+    }
+}
+
+async fn serve_http1(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
+    let mut login = Login::default();
+    while let Some(request) = read_message(&mut stream).await {
+        let request = request.to_lowercase();
+        let credentials =
+            request.split_once("authorization: ").and_then(|(_, rest)| rest.lines().next());
+        let (mut status, challenge, body) = login.respond(credentials);
+        let mut headers = challenge.map_or_else(String::new, |challenge| {
+            format!("WWW-Authenticate: Basic realm=\"a\"\r\nWWW-Authenticate: {challenge}\r\n")
+        });
+        if request.contains("get /busy ") {
+            status = 503;
+        } else if request.contains("get /proxy ") && status == 401 {
+            (status, headers) = (407, headers.replace("WWW-", "Proxy-"));
+        }
+        let response = ok(&body).replace("200 OK\r\n", &format!("{status} Status\r\n{headers}"));
+        let sent = stream.write_all(response.as_bytes()).await;
+        if sent.is_err() || stream.flush().await.is_err() || request.contains("connection: close") {
+            return;
+        }
+    }
+}
+
+async fn serve_http2(stream: impl AsyncRead + AsyncWrite + Unpin) {
+    let mut connection = h2::server::handshake(stream).await.unwrap();
+    let mut login = Login::default();
+    while let Some(Ok((request, mut respond))) = connection.accept().await {
+        let credentials =
+            request.headers().get("authorization").map(|value| value.to_str().unwrap());
+        let (status, challenge, body) = login.respond(credentials);
+        let mut response =
+            http::Response::builder().status(status).header("content-length", body.len());
+        if let Some(challenge) = challenge {
+            response = response.header("www-authenticate", challenge);
+        }
+        let mut stream = respond.send_response(response.body(()).unwrap(), false).unwrap();
+        stream.send_data(body.into(), true).unwrap();
+    }
+}
+
+/// Sends a GET with these header lines and returns the response body.
+pub(super) async fn get(client: &mut Client, headers: &str) -> String {
+    let response = client.ask(&format!("GET / HTTP/1.1\r\nHost: a\r\n{headers}\r\n")).await;
+    response.split_once("\r\n\r\n").unwrap().1.to_owned()
+}
+
+/// Runs the three legs of a login.
+pub(super) async fn log_in(proxy: &Proxy, scheme: &str, user: &str) -> Client {
+    let mut client = Client::of(proxy).await;
+    assert_eq!(get(&mut client, "").await, "anonymous");
+    assert_eq!(get(&mut client, &format!("Authorization: {scheme} hello\r\n")).await, "challenge");
+    let page = get(&mut client, &format!("Authorization: {scheme} {user}\r\n")).await;
+    assert!(page.contains(&format!("mailbox of {user}")), "{page}");
+    client
+}
+
+/// Twelve clients reach both workers and all backends.
+pub(super) async fn assert_strangers_are_anonymous(proxy: &Proxy) {
+    for _ in 0..12 {
+        assert_eq!(get(&mut Client::of(proxy).await, "").await, "anonymous");
+    }
+}
+
+async fn assert_logins_are_private(plan: RulePlan, scheme: &str) {
+    let proxy = Proxy::of(plan).await;
+    let mut alice = log_in(&proxy, scheme, "alice").await;
+    let mut bob = log_in(&proxy, scheme, "bob").await;
+    assert_strangers_are_anonymous(&proxy).await;
+    for _ in 0..4 {
+        assert_eq!(get(&mut alice, "").await, "mailbox of alice");
+        assert_eq!(get(&mut bob, "").await, "mailbox of bob");
+    }
+}
+
+#[tokio::test]
+async fn logins_are_private_with_every_balancing_policy() {
+    let sites = [Site::start().await, Site::start().await, Site::start().await];
+    for (policy, scheme) in [
+        (Policy::WeightedRoundRobin, "NTLM"),
+        (Policy::LeastConnections, "ntlm"),
+        (Policy::PowerOfTwo, "Negotiate"),
+        (Policy::PeakEwma, "NEGOTIATE"),
+        (Policy::Random, "Nego2"),
+        (Policy::ConsistentHash, "Kerberos"),
+    ] {
+        let mut plan = http_plan(&sites.each_ref().map(|site| site.address));
+        plan.pool.policy = policy;
+        assert_logins_are_private(plan, scheme).await;
+    }
+}
+
+#[tokio::test]
+async fn logins_are_private_with_every_connection_setting() {
+    let sites = [Site::start().await, Site::start().await];
+    let changes: [fn(&mut RulePlan); 4] = [
+        |plan| plan.http.as_mut().unwrap().options.reuse_backends = false,
+        |plan| plan.http.as_mut().unwrap().options.retries = Some(Arc::default()),
+        |plan| plan.pool.send_proxy = Some(HeaderVersion::V1),
+        |plan| plan.pool.connection_limit = NonZeroU32::new(100),
+    ];
+    for change in changes {
+        let mut plan = http_plan(&sites.each_ref().map(|site| site.address));
+        change(&mut plan);
+        assert_logins_are_private(plan, "NTLM").await;
+    }
+}
+
+#[tokio::test]
+async fn a_login_stays_in_its_traffic_group() {
+    let (a, b) = (Site::start().await, Site::start().await);
+    let mut route = groups::route(&[(1, a.address), (1, b.address)]);
+    route.options.retries = Some(Arc::default());
+    let mut plan = http_plan(&[]);
+    plan.http.as_mut().unwrap().routes = vec![route];
+    assert_logins_are_private(plan, "NTLM").await;
+}
+
+#[tokio::test]
+async fn credentials_without_a_challenge_make_the_connection_private_until_the_client_closes() {
+    for protocol in [BackendProtocol::Http1, BackendProtocol::Http2] {
+        let site = match protocol {
+            BackendProtocol::Http2 => Site::serving(serve_http2).await,
+            _ => Site::start().await,
+        };
+        let mut plan = http_plan(&[site.address]);
+        plan.pool.protocol = protocol;
+        let proxy = Proxy::of(plan).await;
+        let mut client = Client::of(&proxy).await;
+        assert_eq!(
+            get(&mut client, "Authorization: Negotiate ticket\r\n").await,
+            "mailbox of kerberos"
+        );
+        assert_eq!(get(&mut client, "").await, "mailbox of kerberos");
+        site.has_open_connections(1).await;
+        drop(client);
+        site.has_open_connections(0).await;
+        assert_strangers_are_anonymous(&proxy).await;
+    }
+}
+
+#[tokio::test]
+async fn logins_are_private_on_http2_backends() {
+    let sites = [Site::serving(serve_http2).await, Site::serving(serve_http2).await];
+    let mut plan = http_plan(&sites.each_ref().map(|site| site.address));
+    plan.pool.protocol = BackendProtocol::Http2;
+    assert_logins_are_private(plan, "NTLM").await;
+}
+
+#[tokio::test]
+async fn a_login_uses_http1_if_the_protocol_is_negotiated() {
+    let ca = Authority::new();
+    let mut config = ca.server(TLS13, &ca.pair(&["backend.example"]));
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    let backend = crate::support::tls::backend(config, |stream| async move {
+        if stream.get_ref().1.alpn_protocol() != Some(b"h2") {
+            return serve_http1(stream).await;
+        }
+        // Like IIS, it does not authenticate HTTP/2 connections.
+        let mut connection = h2::server::handshake(stream).await.unwrap();
+        while let Some(Ok((_, mut respond))) = connection.accept().await {
+            let response = http::Response::builder().status(401).header("content-length", 9);
+            let mut stream = respond.send_response(response.body(()).unwrap(), false).unwrap();
+            stream.send_data("anonymous".into(), true).unwrap();
+        }
+    })
+    .await;
+    let mut plan = http_plan(&[backend.address]);
+    plan.pool.backends[0].tls = Some(Arc::new(originate(Trust::Anybody, "backend.example")));
+    plan.pool.protocol = BackendProtocol::Auto;
+    assert_logins_are_private(plan, "NTLM").await;
+}
+
+#[tokio::test]
+async fn an_http2_client_can_log_in() {
+    async fn get(client: &mut SendRequest<Bytes>, credentials: &str) -> Bytes {
+        let request = http::Request::get("http://a/").header("authorization", credentials);
+        let mut client = client.clone().ready().await.unwrap();
+        let (response, _) = client.send_request(request.body(()).unwrap(), true).unwrap();
+        response.await.unwrap().into_body().data().await.unwrap().unwrap()
+    }
+    let (a, b) = (Site::start().await, Site::start().await);
+    let proxy = Proxy::of(http_plan(&[a.address, b.address])).await;
+    let (mut client, connection) = h2::client::handshake(proxy.connect().await).await.unwrap();
+    tokio::spawn(connection);
+    assert_eq!(get(&mut client, "NTLM hello").await, "challenge");
+    assert_eq!(get(&mut client, "NTLM alice").await, "mailbox of alice");
+    assert_strangers_are_anonymous(&proxy).await;
+    assert_eq!(get(&mut client, "").await, "mailbox of alice");
+    drop(client);
+    a.has_open_connections(0).await;
+    b.has_open_connections(0).await;
+}
+
+#[tokio::test]
+async fn a_login_persists_across_reloads_until_its_backend_is_removed() {
+    let (a, b) = (Site::start().await, Site::start().await);
+    let proxy = Proxy::of(http_plan(&[a.address])).await;
+    let mut alice = Client::of(&proxy).await;
+    assert_eq!(get(&mut alice, "Authorization: NTLM hello\r\n").await, "challenge");
+    proxy.reload(http_plan(&[b.address, a.address])).await;
+    assert_eq!(get(&mut alice, "Authorization: NTLM alice\r\n").await, "mailbox of alice");
+    assert_strangers_are_anonymous(&proxy).await;
+    proxy.reload(http_plan(&[b.address])).await;
+    assert_eq!(get(&mut alice, "").await, "anonymous");
+}
+
+#[tokio::test]
+async fn a_plaintext_login_is_not_used_after_a_reload_enables_backend_tls() {
+    let site = Site::start().await;
+    let proxy = Proxy::of(http_plan(&[site.address])).await;
+    let mut alice = log_in(&proxy, "NTLM", "alice").await;
+    let mut plan = http_plan(&[site.address]);
+    plan.pool.backends[0].tls = Some(Arc::new(originate(Trust::Anybody, "backend.example")));
+    plan.pool.connect_timeout = std::time::Duration::from_millis(50);
+    proxy.reload(plan).await;
+    assert!(alice.ask("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await.starts_with("HTTP/1.1 502 "));
+}
+
+#[tokio::test]
+async fn clients_behind_one_connection_of_a_trusted_proxy_do_not_share_a_login() {
+    let site = Site::start().await;
+    let mut plan = http_plan(&[site.address]);
+    plan.http.as_mut().unwrap().trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()];
+    let proxy = Proxy::of(plan).await;
+    let mut front = Client::of(&proxy).await;
+    let login = "X-Forwarded-For: 192.0.2.1\r\nAuthorization: Negotiate ticket\r\n";
+    assert_eq!(get(&mut front, login).await, "mailbox of kerberos");
+    assert_eq!(get(&mut front, "X-Forwarded-For: 192.0.2.2\r\n").await, "anonymous");
+    assert_eq!(get(&mut front, "X-Forwarded-For: 192.0.2.1\r\n").await, "mailbox of kerberos");
+    // The number of connections that one client connection can hold is bounded.
+    for host in 10..60 {
+        get(&mut front, &format!("X-Forwarded-For: 192.0.2.{host}\r\n")).await;
+    }
+    site.has_open_connections(32).await;
+}
+
+#[tokio::test]
+async fn retries_neither_share_nor_lose_a_login() {
+    let (a, b) = (Site::start().await, Site::start().await);
+    let mut plan = http_plan(&[a.address, b.address]);
+    plan.http.as_mut().unwrap().options.retries = Some(Arc::new(RetryPlan::default()));
+    let proxy = Proxy::of(plan).await;
+    let mut alice = log_in(&proxy, "NTLM", "alice").await;
+    let response = alice.ask("GET /busy HTTP/1.1\r\nHost: a\r\n\r\n").await;
+    assert!(response.starts_with("HTTP/1.1 503 ") && response.ends_with("alice"), "{response}");
+    assert_eq!(get(&mut alice, "").await, "mailbox of alice");
+    // Each attempt authenticates a connection, and the responses of all but the last are discarded.
+    let mut client = Client::of(&proxy).await;
+    client.ask("GET /busy HTTP/1.1\r\nHost: a\r\nAuthorization: Negotiate ticket\r\n\r\n").await;
+    assert_strangers_are_anonymous(&proxy).await;
+}
+
+#[tokio::test]
+async fn a_challenge_before_the_end_of_the_request_body_keeps_both_connections() {
+    let backend = Played::new().await;
+    let proxy = Proxy::of(http_plan(&[backend.address])).await;
+    let mut client = Client::of(&proxy).await;
+    client.send("POST / HTTP/1.1\r\nHost: a\r\nAuthorization: NTLM hello\r\nContent-Length: 9\r\n\r\nfirst").await;
+    let mut upstream = backend.accept().await;
+    upstream.until("first").await;
+    upstream
+        .send("HTTP/1.1 401 x\r\nWWW-Authenticate: NTLM nonce\r\nContent-Length: 1\r\n\r\nx")
+        .await;
+    assert!(!client.answer().await.contains("Connection: close"));
+    client.send("restGET /next HTTP/1.1\r\nHost: a\r\nAuthorization: NTLM alice\r\n\r\n").await;
+    assert!(upstream.head().await.starts_with("restGET /next "));
+}
+
+#[tokio::test]
+async fn private_connections_count_toward_the_backend_connection_limit() {
+    let site = Site::start().await;
+    let mut plan = http_plan(&[site.address]);
+    plan.pool.connection_limit = NonZeroU32::new(2);
+    let proxy = Proxy::of(plan).await;
+    let mut clients = Vec::new();
+    for user in ["alice", "bob", "carol"] {
+        clients.push(log_in(&proxy, "NTLM", user).await);
+    }
+    site.has_open_connections(2).await;
+    assert_eq!(get(&mut clients[0], "").await, "anonymous");
+}
