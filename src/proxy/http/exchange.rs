@@ -36,7 +36,7 @@ use super::facts::ClientFacts;
 use super::own::Own;
 use super::record::RequestRecord;
 use super::request::Request;
-use super::rule::{Action, HttpRule, Route};
+use super::rule::{Action, Groups, HttpRule, Route};
 use super::timer::Timer;
 
 mod answer;
@@ -320,7 +320,8 @@ impl Exchange<'_> {
         let mut left = vec![pool];
         while left.len() < groups.pools().len() && !self.is_late() {
             let random = |bound| self.session.listener.worker.http.lock().below(bound);
-            let Some(next) = groups.pick_besides(&left, random) else { break };
+            let next = groups.pick_besides(&left, random).or_else(|| last_resort(groups, &left));
+            let Some(next) = next else { break };
             match self.reach_in_time(next, reuse, None).await {
                 Err(fault) if fault.is_of_the_group() => left.push(next),
                 Err(Fault::Request(_)) => break,
@@ -538,6 +539,15 @@ impl Exchange<'_> {
         let due = now + if patience.is_zero() { NEVER } else { patience.min(NEVER) };
         self.deadline().map_or(due, |end| end.min(due))
     }
+}
+
+/// If every group is down, the next one that is not among `tried` and may have restarted.
+fn last_resort<'g>(groups: &'g Groups, tried: &[&Arc<Pool>]) -> Option<&'g Arc<Pool>> {
+    if groups.pools().any(|pool| pool.has_hope()) {
+        return None;
+    }
+    let is_tried = |pool| tried.iter().any(|other| Arc::ptr_eq(other, pool));
+    groups.pools().find(|pool| pool.is_last_resort() && !is_tried(pool))
 }
 
 fn authorizations<'r>(rule: &'r Rule, route: Option<&'r Route>) -> Authorizations<'r> {

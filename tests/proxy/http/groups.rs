@@ -76,3 +76,36 @@ async fn a_request_that_one_group_cannot_serve_goes_to_another() {
         }
     }
 }
+
+#[tokio::test]
+async fn when_all_groups_are_down_a_restarted_backend_serves_every_request() {
+    let [restarting, dead] = [(); 2].map(|()| {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        socket
+    });
+    let mut route =
+        route(&[(1, restarting.local_addr().unwrap()), (9, dead.local_addr().unwrap())]);
+    let RouteAction::Forward(groups) = &mut route.action else { unreachable!() };
+    groups.iter_mut().for_each(|group| group.pool.check.rise = 1_000_000);
+    let mut plan = http_plan(&[]);
+    plan.http.as_mut().unwrap().routes = vec![route];
+    let proxy = Proxy::of(plan).await;
+    let rule = Arc::clone(&proxy.snapshot.current().rules[0]);
+    for pool in rule.http.as_ref().unwrap().routes().flat_map(|route| &route.parts.pools) {
+        pool.first_checks().await;
+    }
+    let request = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
+    let mut client = Client::of(&proxy).await;
+    let response = client.ask(request).await;
+    assert!(response.starts_with("HTTP/1.1 503 "), "{response}");
+    let listener = restarting.listen(64).unwrap();
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            tokio::spawn(serve(stream, |_| ok("back")));
+        }
+    });
+    for _ in 0..10 {
+        assert!(client.ask(request).await.ends_with("back"));
+    }
+}
