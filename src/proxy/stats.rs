@@ -103,7 +103,8 @@ pub struct RuleCounts {
     pub connections: u64,
     /// Live now.
     pub active: u64,
-    /// Ended sessions by reason; only reasons that occurred.
+    /// Ended sessions by reason; only reasons that occurred. On HTTP rules, `no_local_port` counts
+    /// requests.
     pub outcomes: Vec<(&'static str, u64)>,
     /// Bytes delivered to backends.
     pub bytes_up: u64,
@@ -206,6 +207,12 @@ impl Shard {
     pub(crate) fn ended(&self, reason: Reason) {
         self.outcomes.0[reason as usize].fetch_add(1, Relaxed);
         self.ended.fetch_add(1, Relaxed);
+    }
+
+    /// Counts a request that failed for `reason` among the session outcomes, although its
+    /// connection stays open.
+    pub(crate) fn request_failed(&self, reason: Reason) {
+        self.outcomes.0[reason as usize].fetch_add(1, Relaxed);
     }
 
     /// Counts a connection of HTTP/2 as long as what it returns lives.

@@ -2,7 +2,7 @@
 //! network namespace with four of them.
 
 use std::fs;
-use std::io::Read;
+use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::process::Command;
 
@@ -55,6 +55,12 @@ fn a_lack_of_local_ports_condemns_no_backend() {
     let rules = [
         rule("web", at(8001), &[backend.address()], &check),
         rule("six", at(8002), &[six], &check),
+        rule(
+            "api",
+            at(8003),
+            &[backend.address()],
+            &["protocol: http", "health_check: { type: none }"],
+        ),
     ]
     .concat();
     let node = Node::start(host.clone(), "n", &format!("rules:\n{rules}"));
@@ -76,10 +82,17 @@ fn a_lack_of_local_ports_condemns_no_backend() {
             let _ = client.read_to_end(&mut Vec::new());
         });
     }
+    let counted =
+        |rule| node.metric("tidegate_sessions_total", &[rule, "reason=\"no_local_port\""]);
     until("the clients are told from failures of the backend", SOON, || {
-        let ended = node.metric("tidegate_sessions_total", &["reason=\"no_local_port\""])?;
-        (ended == 4.0).then_some(())
+        (counted("rule=\"web\"")? == 4.0).then_some(())
     });
+    host.inside(|| {
+        let mut client = TcpStream::connect(at(8003)).unwrap();
+        client.write_all(b"GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").unwrap();
+        let _ = client.read_to_end(&mut Vec::new());
+    });
+    until("the HTTP request is counted", SOON, || (counted("rule=\"api\"")? == 1.0).then_some(()));
     let web = of("web");
     assert_eq!((web["state"].as_str(), web["connect_failures"].as_u64()), (Some("up"), Some(0)));
 }

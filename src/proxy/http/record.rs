@@ -228,6 +228,10 @@ impl<'c> RequestRecord<'c> {
         }
         let shard = self.rule.stats.shard(worker.index);
         shard.observe_request([self.wait, self.connect, self.first_byte, total]);
+        if reason == Reason::NoLocalPort.label() {
+            // This is a failure of the host, so one series and one alert cover TCP and HTTP rules.
+            shard.request_failed(Reason::NoLocalPort);
+        }
         let Some(logged) = self.logged.take() else { return };
         let Logged { mut details, client, attempts, up, down } = *logged;
         (details.status, details.reason, details.first_byte) = (status, reason, self.first_byte);
