@@ -65,7 +65,7 @@ pub struct RequestHead<'b> {
     pub body: Framing,
     /// Whether the client takes further answers on this connection.
     pub keep_alive: bool,
-    /// Whether it waits for a 100 before it sends the body.
+    /// Whether the client expects a 100 response. Some clients do even if there is no body.
     pub expects_continue: bool,
     /// The first of the protocols that it offers to go over to, where it does so by the rules (HTTP/1.1, `Connection: upgrade`, no `h2c`).
     pub upgrade: Option<&'b [u8]>,

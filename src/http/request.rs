@@ -8,7 +8,7 @@ use super::error::HeadError;
 use super::framing::request_framing;
 use super::grpc::is_grpc;
 use super::head::{ConnectionOptions, FieldSpace, HeadLimits, elements, lines_end_with_crlf};
-use super::message::{Field, Framing, RequestHead, Version};
+use super::message::{Field, RequestHead, Version};
 use super::upgrade::may_be_offered;
 
 /// Empty lines to skip before a request: some old clients send one after a body. The bound keeps
@@ -69,9 +69,7 @@ pub fn parse_request<'b>(
         fields,
         body,
         keep_alive: control.connection.persists(version),
-        expects_continue: control.expects_continue
-            && version == Version::Http11
-            && body != Framing::None,
+        expects_continue: control.expects_continue && version == Version::Http11,
         upgrade: control
             .upgrade
             .filter(|_| control.connection.upgrade && version == Version::Http11),

@@ -112,7 +112,7 @@ pub fn read<'b>(
         body,
         // Its stream ends with it.
         keep_alive: false,
-        expects_continue: control.expects_continue && body != Framing::None,
+        expects_continue: control.expects_continue,
         upgrade: tunnel.map(|_| websocket::PROTOCOL.as_bytes()),
         is_grpc: control.is_grpc,
         length,

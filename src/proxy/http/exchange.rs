@@ -45,6 +45,7 @@ mod begin;
 mod carry;
 mod coding;
 mod converse;
+mod empty_upload;
 mod grpc;
 mod permit;
 mod private;
@@ -164,6 +165,7 @@ impl Exchange<'_> {
     }
 
     async fn serve(&mut self) -> After {
+        self.continue_empty_upload().await;
         // What a route answers by itself counts against its limits as well.
         let own = self.request.own;
         if let Some(own) = own.filter(|own| *own != Own::OfRoute) {

@@ -24,6 +24,7 @@ mod compression;
 mod connection_auth;
 mod counts;
 mod early;
+mod empty_upload;
 mod framing;
 mod groups;
 mod grpc;
