@@ -19,9 +19,11 @@ use trailers::is_forwarded;
 const MOST_DIGITS: u16 = 16;
 /// Most bytes of one chunk's extensions, with the white space before them.
 const LONGEST_EXTENSION: u16 = 256;
-/// Most bytes of all trailer fields together: as many as a head may have by default, for gRPC puts
-/// what is wrong there in detail.
+/// Default limit on the trailer section. It equals the default for headers, because gRPC puts error
+/// details there.
 const LONGEST_TRAILERS: u16 = 32 * 1024;
+/// The highest limit that can be set; the byte counter must be able to exceed it.
+const MAX_TRAILER_LIMIT: u16 = u16::MAX - 1;
 
 /// What is sent on of a body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -122,19 +124,35 @@ pub struct ChunkedBody {
     trailers: Vec<u8>,
     /// The trailers are metadata of gRPC.
     metadata: bool,
+    /// Limit on the trailer section, in bytes.
+    max_trailers: u16,
 }
 
 impl ChunkedBody {
     /// A body of which nothing was read yet.
     pub const fn new(output: Output) -> Self {
         let trailers = Vec::new();
-        Self { output, state: State::Size, counted: 0, left: 0, trailers, metadata: false }
+        Self {
+            output,
+            state: State::Size,
+            counted: 0,
+            left: 0,
+            trailers,
+            metadata: false,
+            max_trailers: LONGEST_TRAILERS,
+        }
     }
 
     /// Lets all trailers pass but those that speak of the connection: gRPC keeps them apart from the
     /// fields of the head, and applications name them as they like.
     pub fn with_metadata(self) -> Self {
         Self { metadata: true, ..self }
+    }
+
+    /// Raises the limit on the trailer section to `max_header`. It never goes below the default.
+    pub fn with_max_header(self, max_header: usize) -> Self {
+        let limit = max_header.clamp(LONGEST_TRAILERS.into(), MAX_TRAILER_LIMIT.into());
+        Self { max_trailers: limit as u16, ..self }
     }
 
     /// Takes in the next bytes of the connection, all of `buffer`.
@@ -185,8 +203,8 @@ impl ChunkedBody {
     /// How many bytes at the front of `text`, which comes next, bring no data: all that lies before the
     /// next byte of it.
     pub fn before_data(&self, text: &[u8]) -> usize {
-        let Self { output, state, counted, left, .. } = *self;
-        let mut ahead = Self { output, state, counted, left, ..Self::new(output) };
+        let Self { output, state, counted, left, max_trailers, .. } = *self;
+        let mut ahead = Self { output, state, counted, left, max_trailers, ..Self::new(output) };
         let mut length = 0;
         while let Some(byte) = text.get(length)
             && !matches!(ahead.state, State::Data | State::Ended)
@@ -275,7 +293,7 @@ impl ChunkedBody {
 
     fn add_to_trailer(&mut self, byte: u8) -> Result<(), ChunkedError> {
         self.counted += 1;
-        if self.counted > LONGEST_TRAILERS {
+        if self.counted > self.max_trailers {
             return Err(ChunkedError::TrailersTooLarge);
         }
         if is_control(byte) {

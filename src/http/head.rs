@@ -15,7 +15,7 @@ pub const PROXY_BYTES: usize = 2 * 1024;
 pub struct HeadLimits {
     /// Bytes of a whole head, its empty line included, and without what proxies add.
     pub head: usize,
-    /// Bytes of a request's target.
+    /// Bytes of a request's target, unless `head` is above its default.
     pub target: usize,
 }
 
@@ -26,6 +26,18 @@ impl Default for HeadLimits {
 }
 
 impl HeadLimits {
+    /// The limits for responses on a rule with this `max_header`. A small value is meant to restrict
+    /// clients, so it does not lower them.
+    pub fn for_responses(max_header: usize) -> Self {
+        let default = Self::default();
+        Self { head: max_header.max(default.head), ..default }
+    }
+
+    /// The limit on the request target. If `head` is above its default, the target may use all of it.
+    pub(super) fn max_target(&self) -> usize {
+        if self.head > Self::default().head { self.head.max(self.target) } else { self.target }
+    }
+
     /// Bytes that are read of a head before it is given up.
     pub(super) fn most(&self) -> usize {
         self.head.saturating_add(PROXY_BYTES)

@@ -31,7 +31,7 @@ pub fn parse_request<'b>(
     let rest = &within[skipped..];
     let mut request = httparse::Request::new(&mut []);
     let parsed = request.parse_with_uninit_headers(rest, &mut space.0);
-    if target_is_too_long(&request, rest, limits.target) {
+    if target_is_too_long(&request, rest, limits.max_target()) {
         return Err(HeadError::TargetTooLong);
     }
     let length = match parsed {

@@ -69,7 +69,8 @@ pub struct HttpOptions {
     pub reuse_backends: bool,
     /// Longest body of a request, bytes; `None`: any.
     pub max_body: Option<u64>,
-    /// Longest head of a request, bytes.
+    /// Limit on request headers, in bytes. Above the default, it also raises the limits on the request
+    /// target, response headers and trailers.
     pub max_header: usize,
     /// For a head to arrive whole, from its first byte.
     pub header_timeout: Duration,

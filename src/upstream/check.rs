@@ -24,8 +24,9 @@ use crate::net::{self, HeaderVersion, ProxyInfo, TcpOptions, write_header, write
 
 pub(super) use mysql::MysqlTransport;
 
-/// Most bytes of a head that are read.
-const MAX_HEAD: usize = 16 * 1024;
+/// Limit on response headers. It is above the largest `max_header`, so a backend that can serve
+/// clients does not fail its check.
+const MAX_HEAD: usize = 64 * 1024;
 /// Most bytes of a body that are searched, and of an answer in another protocol that are read.
 const MAX_BODY: usize = 64 * 1024;
 /// How long a server may take to end a session that was ended in order.

@@ -64,7 +64,7 @@ pub fn read<'b>(
     if !(path.starts_with('/') || path == "*" && method == "OPTIONS") {
         return Err(HeadError::Target);
     }
-    if path.len() + query.map_or(0, |query| query.len() + 1) > limits.target {
+    if path.len() + query.map_or(0, |query| query.len() + 1) > limits.max_target() {
         return Err(HeadError::TargetTooLong);
     }
     let of_part = |(name, value): (&'b ::http::HeaderName, &'b HeaderValue)| Field {

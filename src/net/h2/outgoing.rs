@@ -40,8 +40,10 @@ impl Outgoing {
         let body = match body {
             Framing::None => Body::Ended,
             Framing::Length(length) => Body::Length(length),
-            // Which trailers may pass was decided when they were read.
-            Framing::Chunked => Body::Chunked(ChunkedBody::new(Output::Apart).with_metadata()),
+            // The trailers were filtered and limited when they were read.
+            Framing::Chunked => Body::Chunked(
+                ChunkedBody::new(Output::Apart).with_metadata().with_max_header(usize::MAX),
+            ),
             Framing::UntilClose => Body::Open,
         };
         Outgoing { stream, body, opening: false }

@@ -41,6 +41,15 @@ impl CodedBody {
         CodedBody { source, encoder, chunks: to == Framing::Chunked, held: false, framing: 0 }
     }
 
+    /// See [`ChunkedBody::with_max_header`].
+    pub(super) fn with_max_header(self, max_header: usize) -> Self {
+        let source = match self.source {
+            Source::Chunked(body) => Source::Chunked(body.with_max_header(max_header)),
+            source => source,
+        };
+        CodedBody { source, ..self }
+    }
+
     /// Appends to `out` what `write` has the encoder write, as one chunk where there are chunks.
     fn write(
         &mut self,

@@ -17,6 +17,7 @@ use crate::balance::PickSeed;
 use crate::base::{Endpoint, time};
 use crate::http::grpc::GrpcStatus;
 use crate::http::h2::backend_request::offers_websocket;
+use crate::http::head::HeadLimits;
 use crate::http::retry::RetryPlan;
 use crate::net::{ClientWatch, MessageStream};
 use crate::proxy::admission;
@@ -484,6 +485,10 @@ impl Exchange<'_> {
     /// The settings of the request's route.
     fn options(&self) -> &HttpOptions {
         self.request.route.as_ref().map_or(&self.http.options, |route| &route.options)
+    }
+
+    fn response_limits(&self) -> HeadLimits {
+        HeadLimits::for_responses(self.http.options.max_header)
     }
 
     /// Whether the client may send another request behind this one, as far as this side goes.

@@ -33,6 +33,7 @@ mod headers;
 mod http2;
 mod leaving;
 mod limits;
+mod max_header;
 mod pages;
 mod requests;
 mod retries;

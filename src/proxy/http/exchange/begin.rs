@@ -9,7 +9,7 @@ use crate::http::answer::write_limits;
 use crate::http::chunked::Output;
 use crate::http::forward::{ResponseHop, Told, write_response};
 use crate::http::grpc::GrpcStatus;
-use crate::http::head::{FieldSpace, HeadLimits};
+use crate::http::head::FieldSpace;
 use crate::http::message::{Field, Framing, ResponseHead, Version};
 use crate::http::response::{clarify, parse_response};
 use crate::http::upgrade::Offer;
@@ -206,7 +206,8 @@ impl Exchange<'_> {
         let mut space = FieldSpace::new();
         // The texts lie elsewhere in memory, and no other method matters to an answer.
         let method = if self.request.is_head { "HEAD" } else { "GET" };
-        let head = match parse_response(bytes, &mut space, &HeadLimits::default(), method) {
+        let limits = self.response_limits();
+        let head = match parse_response(bytes, &mut space, &limits, method) {
             Ok(None) => return (0, Taken::Partial),
             Ok(Some(head)) => head,
             Err(error) => {
@@ -292,7 +293,8 @@ impl Exchange<'_> {
             return (length, Taken::Interim);
         }
         let coding = recoding.as_ref().and_then(Recoding::coding);
-        let coded = recoding.and_then(|recoding| recoding.into_body(framing, told.framing));
+        let coded =
+            recoding.and_then(|recoding| recoding.into_body(framing, told.framing, limits.head));
         let mut body = match framing {
             _ if coded.is_some() => coded,
             Framing::None => None,

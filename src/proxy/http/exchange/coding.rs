@@ -85,7 +85,13 @@ impl Recoding {
     }
 
     /// The body that came framed as `from` and goes on as `to`; `None`: it passes as it is.
-    pub(super) fn into_body(self, from: Framing, to: Framing) -> Option<Body<'static>> {
-        self.encoder.map(|encoder| Body::coded(Box::new(CodedBody::new(from, to, encoder))))
+    pub(super) fn into_body(
+        self,
+        from: Framing,
+        to: Framing,
+        max_header: usize,
+    ) -> Option<Body<'static>> {
+        let body = CodedBody::new(from, to, self.encoder?).with_max_header(max_header);
+        Some(Body::coded(Box::new(body)))
     }
 }

@@ -19,7 +19,7 @@ use tokio::time::sleep;
 
 use crate::base::{Ratio, time};
 use crate::http::chunked::Output;
-use crate::http::head::{FieldSpace, HeadLimits};
+use crate::http::head::FieldSpace;
 use crate::http::message::Framing;
 use crate::http::response::parse_response;
 use crate::http::retry::{Failure, RetryPlan, pause};
@@ -290,7 +290,7 @@ impl Exchange<'_> {
         let polled = backend.poll_head(cx, |_, bytes, _| {
             let mut space = FieldSpace::new();
             let method = self.request.texts.method();
-            match parse_response(bytes, &mut space, &HeadLimits::default(), method) {
+            match parse_response(bytes, &mut space, &self.response_limits(), method) {
                 Ok(Some(head)) => {
                     (head.length, Some((self.judged(&head), head.body, self.reuse_after(&head))))
                 }

@@ -1,0 +1,90 @@
+//! A larger `max_header` raises every limit on headers, and a smaller one restricts only requests.
+
+use tidegate::health::{CheckKind, CheckPlan};
+use tidegate::upstream::{BackendProtocol, BackendState};
+
+use super::*;
+
+const KIB: usize = 1024;
+const GET: &str = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
+
+fn with_max_header(mut plan: RulePlan, kib: usize) -> RulePlan {
+    plan.http.as_mut().unwrap().options.max_header = kib * KIB;
+    plan
+}
+
+/// Header lines with `kib` KiB of values.
+fn padding(kib: usize) -> String {
+    (0..kib / 2).map(|line| format!("x-pad-{line}: {}\r\n", "p".repeat(2 * KIB))).collect()
+}
+
+fn padded_response(kib: usize) -> String {
+    format!("HTTP/1.1 200 OK\r\n{}Content-Length: 0\r\n\r\n", padding(kib))
+}
+
+/// A proxy in front of `backend`. With `Http2`, requests pass through a second proxy, so that one hop
+/// has an HTTP/2 backend and the other an HTTP/2 client.
+async fn chain(backend: SocketAddr, protocol: BackendProtocol, kib: usize) -> Vec<Proxy> {
+    let mut proxies = vec![Proxy::of(with_max_header(http_plan(&[backend]), kib)).await];
+    if protocol == BackendProtocol::Http2 {
+        let mut plan = with_max_header(http_plan(&[proxies[0].address]), kib);
+        plan.pool.protocol = protocol;
+        proxies.insert(0, Proxy::of(plan).await);
+    }
+    proxies
+}
+
+async fn status(proxy: &Proxy, request: &str) -> u16 {
+    let mut client = Client::of(proxy).await;
+    client.send(request).await;
+    client.until("\r\n").await[9..12].parse().unwrap()
+}
+
+const PROTOCOLS: [BackendProtocol; 2] = [BackendProtocol::Http1, BackendProtocol::Http2];
+
+#[tokio::test]
+async fn the_limit_on_response_headers_is_raised_but_never_lowered() {
+    for (max_header, size, expected) in [(44, 40, 200), (36, 40, 502), (32, 40, 502), (2, 30, 200)]
+    {
+        let backend = Backend::answering(move |_| padded_response(size)).await;
+        for protocol in PROTOCOLS {
+            let proxies = chain(backend.address, protocol, max_header).await;
+            assert_eq!(status(&proxies[0], GET).await, expected, "{max_header} KiB, {protocol:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_limit_on_the_request_target_is_raised_but_never_lowered() {
+    let backend = Backend::answering(|_| ok("")).await;
+    for (max_header, size, expected) in
+        [(44, 10, 200), (44, 40, 200), (36, 37, 414), (32, 10, 414), (8, 7, 200)]
+    {
+        let request =
+            format!("GET /query?q={} HTTP/1.1\r\nHost: a\r\n\r\n", "q".repeat(size * KIB));
+        for protocol in PROTOCOLS {
+            let proxies = chain(backend.address, protocol, max_header).await;
+            assert_eq!(
+                status(&proxies[0], &request).await,
+                expected,
+                "{max_header} KiB, {protocol:?}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_health_check_accepts_the_largest_response_headers() {
+    let backend = Backend::answering(|_| padded_response(42)).await;
+    let mut plan = with_max_header(http_plan(&[backend.address]), 44);
+    let kind = CheckKind::Http {
+        path: "/".into(),
+        host: None,
+        expect_status: vec![(200, 200)],
+        expect_body: None,
+    };
+    plan.pool.check = CheckPlan { kind: Some(kind), ..CheckPlan::default() };
+    let proxy = Proxy::of(plan).await;
+    let status = proxy.snapshot.current().rules[0].pool.snapshot().backends.remove(0);
+    assert_eq!(status.state, BackendState::Up, "{}", status.last_check);
+}
