@@ -120,6 +120,12 @@ impl<'b> Origin<'b> {
     }
 }
 
+/// Every host that `X-Forwarded-Host` and `Forwarded` name.
+pub(super) fn forwarded_hosts<'b>(fields: &[Field<'b>]) -> impl Iterator<Item = &'b str> {
+    let forwarded = forwarded::from_right(fields).filter_map(|element| element?.host);
+    from_right(fields, Role::ForwardedHost).chain(forwarded)
+}
+
 /// The client, its place in the lists, counted from the right, and what stands beside it.
 type Found<'b> = (IpAddr, usize, Element<'b>);
 

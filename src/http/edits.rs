@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::fmt;
 
 use super::encode;
-use super::field_name::{Role, fold, folded, is_token, same};
+use super::field_name::{Role, fold_alias, folded, is_alias, is_token, same};
 
 /// Writes the value of the edit with that place: those of `set` come first, then those of `add`.
 pub type Values<'a> = &'a dyn Fn(&mut Vec<u8>, usize);
@@ -87,7 +87,7 @@ impl Edits {
             for name in names {
                 check(kind, name)?;
                 if kind != EditKind::Add {
-                    if edits.replaces(name) {
+                    if edits.replaced.iter().any(|replaced| same(replaced, name)) {
                         return Err(EditError::Twice((*name).to_owned()));
                     }
                     edits.marks |= mark(name);
@@ -137,7 +137,7 @@ impl Edits {
     pub fn replaces(&self, name: &str) -> bool {
         self.marks != 0
             && self.marks & mark(name) != 0
-            && self.replaced.iter().any(|replaced| same(replaced, name))
+            && self.replaced.iter().any(|replaced| is_alias(replaced, name))
     }
 
     /// Writes the fields of `set` and `add`, except for `Host`. One whose value comes out empty is
@@ -195,7 +195,8 @@ fn write_one(out: &mut Vec<u8>, name: &str, place: usize, values: Values<'_>) ->
 fn mark(name: &str) -> u64 {
     let bytes = name.as_bytes();
     let ends = bytes.first().zip(bytes.last());
-    let (first, last) = ends.map_or((0, 0), |(first, last)| (fold(*first), fold(*last)));
+    let (first, last) =
+        ends.map_or((0, 0), |(first, last)| (fold_alias(*first), fold_alias(*last)));
     1 << ((bytes.len() * 7 + usize::from(first) + usize::from(last) * 3) % 64)
 }
 
@@ -231,7 +232,7 @@ mod tests {
     #[test]
     fn edits_find_their_fields_in_any_spelling_and_no_others() {
         let edits = Edits::new(&["X-User"], &["X-More"], &["Server"]).unwrap();
-        for name in ["x-user", "X_USER", "server"] {
+        for name in ["x-user", "X_USER", "X.User", "server"] {
             assert!(edits.replaces(name), "{name}");
         }
         for name in ["X-Usex", "X-More", "X-Users", "", "Serves"] {

@@ -2,7 +2,8 @@
 //!
 //! Case does not count, and `_` counts as `-`. Backends that hand fields on as variables (CGI,
 //! WSGI, PHP) take `X_Forwarded_For` for `X-Forwarded-For`, so a client could forge the one by the
-//! other.
+//! other. PHP and lighttpd also convert other punctuation, so [`is_alias`] matches `X.Forwarded.For`
+//! as well. Such a spelling is removed wherever the real header is, and is never read in its place.
 
 /// What a field is to a proxy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,6 +44,11 @@ pub enum Role {
     Forwarded,
     /// `X-Real-IP`
     RealIp,
+    /// `Client-Cert` and `Client-Cert-Chain` (RFC 9440)
+    ClientCert,
+    /// A misspelling that a backend could take for a header that this proxy controls, such as
+    /// `X_Forwarded_For`. Trusted proxies pass these on from clients, so no peer may send one.
+    Alias,
     /// `Via`
     Via,
     /// `X-Request-Id`
@@ -63,11 +69,28 @@ impl Role {
                 | Self::ForwardedOther
                 | Self::Forwarded
                 | Self::RealIp
+                | Self::ClientCert
         )
     }
 
     /// The role of the field `name`.
     pub fn of(name: &str) -> Self {
+        let role = Self::of_any_spelling(name);
+        if role == Self::EndToEnd {
+            return role;
+        }
+        // What follows `X-Forwarded-` is an application's own name, and may have any punctuation.
+        let known = if role == Self::ForwardedOther { "x-forwarded-".len() } else { name.len() };
+        let is_identity = role.tells_of_client() || role == Self::RequestId;
+        let is_misspelled = |byte: u8| match byte {
+            b'-' => false,
+            b'_' => is_identity,
+            _ => !byte.is_ascii_alphanumeric(),
+        };
+        if name.bytes().take(known).any(is_misspelled) { Self::Alias } else { role }
+    }
+
+    fn of_any_spelling(name: &str) -> Self {
         let candidates: &[(&str, Self)] = match name.len() {
             2 => &[("te", Self::Te)],
             3 => &[("via", Self::Via)],
@@ -78,6 +101,7 @@ impl Role {
             7 => &[("upgrade", Self::Upgrade), ("trailer", Self::Trailer)],
             9 => &[("x-real-ip", Self::RealIp), ("forwarded", Self::Forwarded)],
             10 => &[("connection", Self::Connection), ("keep-alive", Self::HopByHop)],
+            11 => &[("client-cert", Self::ClientCert)],
             12 => &[("x-request-id", Self::RequestId), ("max-forwards", Self::MaxForwards)],
             14 => &[("content-length", Self::ContentLength), ("http2-settings", Self::HopByHop)],
             15 => &[("x-forwarded-for", Self::ForwardedFor)],
@@ -89,6 +113,7 @@ impl Role {
             17 => &[
                 ("x-forwarded-proto", Self::ForwardedProto),
                 ("transfer-encoding", Self::TransferEncoding),
+                ("client-cert-chain", Self::ClientCert),
             ],
             // Credentials for a proxy, and the demand for them: neither an application behind this
             // one nor the clients before it are party to that.
@@ -100,11 +125,11 @@ impl Role {
         // The first letter tells most others apart.
         let first = name.as_bytes().first().map_or(0, |byte| fold(*byte));
         for (known, role) in candidates {
-            if known.as_bytes()[0] == first && is(name, known) {
+            if known.as_bytes()[0] == first && is_alias(name, known) {
                 return *role;
             }
         }
-        match first == b'x' && begins(name, "x-forwarded-") {
+        match first == b'x' && begins_as_alias(name, "x-forwarded-") {
             true => Self::ForwardedOther,
             false => Self::EndToEnd,
         }
@@ -157,6 +182,31 @@ pub fn is_for_all(name: &str) -> bool {
 /// Whether two names are of one field.
 pub fn same(one: &str, other: &str) -> bool {
     one.len() == other.len() && one.bytes().zip(other.bytes()).all(|(a, b)| fold(a) == fold(b))
+}
+
+/// Whether a backend that converts all punctuation to `_` takes the two names for the same header.
+pub fn is_alias(one: &str, other: &str) -> bool {
+    one.len() == other.len() && begins_as_alias(one, other)
+}
+
+/// Whether `name` begins with an alias of `start`.
+pub(super) fn begins_as_alias(name: &str, start: &str) -> bool {
+    name.len() >= start.len()
+        && name.bytes().zip(start.bytes()).all(|(a, b)| fold_alias(a) == fold_alias(b))
+}
+
+/// Maps letters to lowercase and all punctuation to `-`.
+pub(super) fn fold_alias(byte: u8) -> u8 {
+    static TABLE: [u8; 256] = {
+        let (mut table, mut byte) = ([0; 256], 0);
+        while byte < 256 {
+            let own = byte as u8;
+            table[byte] = if own.is_ascii_punctuation() { b'-' } else { own.to_ascii_lowercase() };
+            byte += 1;
+        }
+        table
+    };
+    TABLE[usize::from(byte)]
 }
 
 /// Whether `name` is that of the field `known`, which is folded.
@@ -220,7 +270,13 @@ mod tests {
             ("Content_Length", Role::ContentLength),
             ("HTTP2-Settings", Role::HopByHop),
             ("X-Forwarded-For", Role::ForwardedFor),
-            ("x_forwarded-for", Role::ForwardedFor),
+            ("x_forwarded-for", Role::Alias),
+            ("X.Real~IP", Role::Alias),
+            ("X_Request_Id", Role::Alias),
+            ("X_Forwarded-User", Role::Alias),
+            ("Content.Length", Role::Alias),
+            ("X-Forwarded-User_Id", Role::ForwardedOther),
+            ("Client-Cert-Chain", Role::ClientCert),
             ("Proxy-Connection", Role::HopByHop),
             ("X-Forwarded-Host", Role::ForwardedHost),
             ("X-Forwarded-Port", Role::ForwardedPort),

@@ -141,7 +141,7 @@ pub fn write_request(out: &mut Vec<u8>, head: &RequestHead<'_>, hop: &RequestHop
             Role::ForwardedPort => origin.trusted && !disclosure.forwarded_port,
             Role::Forwarded => origin.trusted && !disclosure.forwarded,
             Role::Via => !disclosure.via,
-            Role::ForwardedOther => origin.trusted,
+            Role::ForwardedOther | Role::ClientCert => origin.trusted,
             Role::RealIp => {
                 has_real_ip = true;
                 false
@@ -170,6 +170,7 @@ pub fn write_request(out: &mut Vec<u8>, head: &RequestHead<'_>, hop: &RequestHop
             | Role::TransferEncoding
             | Role::Upgrade
             | Role::Expect
+            | Role::Alias
             | Role::HopByHop => false,
         };
         if passes && !edits.replaces(field.name) {

@@ -32,6 +32,7 @@ pub mod head;
 pub mod hops;
 mod latency;
 pub mod message;
+pub mod overrides;
 pub mod partial;
 pub mod path;
 pub mod request;

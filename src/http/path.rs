@@ -6,9 +6,13 @@
 //!
 //! The backend gets the path as the client wrote it. What two careful readers would understand
 //! differently is therefore refused: the backend might serve another path than the one that was
-//! permitted here.
+//! permitted here. Differences that matter only for some routes are listed by [`readings`].
+
+mod readings;
 
 use std::borrow::Cow;
+
+pub use readings::{Reading, readings};
 
 /// Why a path is refused: 400 for a client, a fault in a configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

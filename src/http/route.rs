@@ -15,20 +15,22 @@
 //! A request costs a few look-ups in tables by host and by prefix, however many routes there are.
 //! Only expressions are tried one by one, at most [`MAX_REGEXES`] for each host.
 
+mod alternatives;
 mod host;
 mod label;
 mod pattern;
+mod rank;
 mod table;
 mod unreachable;
 
 use std::collections::HashMap;
 
-use super::field_name::Role;
 use super::message::RequestHead;
-use super::path::{comparable, normalize};
+use super::path::comparable;
 use host::{MAX_HOST, RequestHost};
 use table::{Conditions, PathTable};
 
+pub use alternatives::{Alternative, Alternatives, Routed};
 pub use host::{HostFault, HostPattern};
 pub use pattern::{MatchFault, MatchPlan, PathPattern, PathRegex, header, method};
 pub use unreachable::{Unreachable, unreachable};
@@ -58,7 +60,6 @@ pub struct Router {
     wildcards: HashMap<String, HostTable>,
     longest_wildcard: usize,
     any: PathTable,
-    asks_of_client: bool,
 }
 
 /// The routes of one host: by port, those for every port last.
@@ -84,8 +85,6 @@ impl Router {
         let mut router = Router::default();
         let mut order: Vec<_> = plans.into_iter().collect();
         order.sort_by_key(|(index, plan)| plan.precedence(*index));
-        let mut headers = order.iter().flat_map(|(_, plan)| &plan.headers);
-        router.asks_of_client = headers.any(|(name, _)| Role::of(name).tells_of_client());
         for (index, plan) in order {
             let host = plan.host.as_ref().map_or("every host".to_owned(), HostPattern::to_string);
             if !router.table(plan.host.as_ref()).insert(index, plan) {
@@ -95,25 +94,22 @@ impl Router {
         Ok(router)
     }
 
-    /// Whether a route looks at fields that tell of the client, as `X-Forwarded-Proto`. For
-    /// [`Router::find`] a head must not have those of clients that are not believed.
-    pub fn asks_of_client(&self) -> bool {
-        self.asks_of_client
-    }
-
     /// The most specific route for a request; `path` is its path in normal form. HEAD takes the route
     /// that GET would, unless one that names HEAD takes it. Allocates nothing, but where a path has a
     /// character encoded that need not be, like `%40`.
     pub fn find(&self, head: &RequestHead<'_>, path: &str) -> Option<usize> {
-        let path = &*comparable(path);
+        self.select(head, &comparable(path)).map(|found| found.index)
+    }
+
+    /// As [`Router::find`], for a path that is already comparable.
+    fn select(&self, head: &RequestHead<'_>, path: &str) -> Option<&Conditions> {
         let found = self.search(head, path);
-        let found = match head.method {
+        match head.method {
             "HEAD" if !found.is_some_and(|found| found.names("HEAD")) => {
                 self.search(&RequestHead { method: "GET", ..*head }, path)
             }
             _ => found,
-        };
-        found.map(|found| found.index)
+        }
     }
 
     /// Exactly by its method.
@@ -126,16 +122,11 @@ impl Router {
             .find_map(|table| table.find(head, path))
     }
 
-    /// Whether a backend that reads `%2F` as a slash would serve what belongs to another route than
-    /// `found`: so `/admin%2Fusers` passes by the route that guards `/admin`. `path` is in normal
-    /// form.
-    pub fn is_ambiguous(&self, head: &RequestHead<'_>, path: &str, found: Option<usize>) -> bool {
-        let has_code = path.as_bytes().contains(&b'%');
-        if !has_code || !path.contains("%2F") && !path.contains("%5C") {
-            return false;
-        }
-        let decoded = path.replace("%2F", "/").replace("%5C", "/");
-        normalize(&decoded).map_or(true, |decoded| self.find(head, &decoded) != found)
+    /// The ports that routes name for a host.
+    fn ports(&self, host: RequestHost<'_>) -> impl Iterator<Item = u16> {
+        let wildcards = host.parents().filter_map(|parent| self.wildcards.get(parent));
+        let tables = self.exact.get(host.name).into_iter().chain(wildcards);
+        tables.flatten().filter_map(|(port, _)| *port)
     }
 
     /// The tables for a host, most specific first.

@@ -2,11 +2,12 @@
 //! long before: so none that frames, routes, authorizes or describes a message (RFC 9110, section
 //! 6.5.1).
 
-use super::super::field_name::{Role, folded};
+use super::super::field_name::{Role, fold_alias};
 use super::super::head::is_token_byte;
+use super::super::overrides::is_override;
 
 /// Names that are dropped, in lower case and in order.
-const DROPPED: [&str; 43] = [
+const DROPPED: [&str; 42] = [
     "accept-encoding",
     "age",
     "authorization",
@@ -48,7 +49,6 @@ const DROPPED: [&str; 43] = [
     "via",
     "warning",
     "www-authenticate",
-    "x-http-method-override",
     "x-real-ip",
 ];
 
@@ -62,7 +62,8 @@ pub(super) fn is_forwarded(line: &[u8], metadata: bool) -> Option<bool> {
     if metadata {
         return Some(!Role::of(name).is_connection_specific());
     }
-    let dropped = DROPPED.binary_search(&&*folded(name)).is_ok();
+    let folded: String = name.bytes().map(|byte| char::from(fold_alias(byte))).collect();
+    let dropped = DROPPED.binary_search(&&*folded).is_ok() || is_override(name);
     Some(!dropped && Role::of(name) == Role::EndToEnd)
 }
 

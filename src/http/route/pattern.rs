@@ -115,11 +115,7 @@ impl PathPattern {
         if !text.is_ascii() {
             return Err(MatchFault::RegexNotAscii(text.to_owned()));
         }
-        let built = RegexBuilder::new(text)
-            .unicode(false)
-            .size_limit(MAX_REGEX_SIZE)
-            .dfa_size_limit(MAX_REGEX_STATES)
-            .build();
+        let built = regex_builder(text).build();
         built.map(|regex| PathPattern::Regex(PathRegex(regex))).map_err(|error| {
             // The text is drawn above its last line.
             let why = error.to_string();
@@ -127,6 +123,22 @@ impl PathPattern {
             let why = why.strip_prefix("error: ").unwrap_or(why).to_owned();
             MatchFault::Regex { text: text.to_owned(), why }
         })
+    }
+
+    /// The pattern that matches lowercase paths in place of this one.
+    pub(super) fn caseless(&self) -> Self {
+        match self {
+            PathPattern::Any => PathPattern::Any,
+            PathPattern::Exact(path) => PathPattern::Exact(path.to_ascii_lowercase()),
+            PathPattern::Prefix(path) => PathPattern::Prefix(path.to_ascii_lowercase()),
+            PathPattern::Regex(PathRegex(regex)) => {
+                // An expression with an uppercase class selects by case on purpose.
+                let text = regex.as_str();
+                let ignores_case = !text.contains("A-Z") && !text.contains(":upper:");
+                let built = regex_builder(text).case_insensitive(ignores_case).build();
+                PathPattern::Regex(PathRegex(built.unwrap_or_else(|_| regex.clone())))
+            }
+        }
     }
 
     /// The sign of its kind, as nginx has it, and the text.
@@ -183,6 +195,12 @@ impl PartialEq for PathRegex {
 }
 
 impl Eq for PathRegex {}
+
+fn regex_builder(text: &str) -> RegexBuilder {
+    let mut builder = RegexBuilder::new(text);
+    builder.unicode(false).size_limit(MAX_REGEX_SIZE).dfa_size_limit(MAX_REGEX_STATES);
+    builder
+}
 
 fn path(text: &str) -> Result<String, MatchFault> {
     if text.ends_with('*') || text.contains("/*/") {

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use regex::bytes::Regex;
 
 use super::super::message::RequestHead;
+use super::rank::Rank;
 use super::{MAX_REGEXES, MatchPlan, PathPattern};
 
 /// Routes are inserted in their precedence, and keep it wherever they meet.
@@ -22,6 +23,7 @@ pub(super) struct PathTable {
 #[derive(Clone, Debug)]
 pub(super) struct Conditions {
     pub(super) index: usize,
+    pub(super) rank: Rank,
     methods: Vec<String>,
     headers: Vec<(String, Vec<String>)>,
 }
@@ -29,8 +31,9 @@ pub(super) struct Conditions {
 impl PathTable {
     /// `false`: there are too many regular expressions.
     pub(super) fn insert(&mut self, index: usize, plan: MatchPlan) -> bool {
+        let rank = Rank::of(index, &plan);
         let MatchPlan { path, methods, headers, .. } = plan;
-        let conditions = Conditions { index, methods, headers };
+        let conditions = Conditions { index, rank, methods, headers };
         match path {
             PathPattern::Any => self.prefixes.entry(String::new()).or_default().push(conditions),
             PathPattern::Exact(path) => self.exact.entry(path).or_default().push(conditions),

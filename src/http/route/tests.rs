@@ -3,6 +3,7 @@ use std::slice;
 use proptest::prelude::*;
 
 use super::super::message::{Field, Framing, Version};
+use super::super::path::normalize;
 use super::*;
 
 mod reference;
@@ -259,23 +260,6 @@ fn a_route_without_a_path_is_one_for_the_root() {
 }
 
 #[test]
-fn an_encoded_slash_that_would_lead_elsewhere_is_told() {
-    let router = router(&[plan("/"), plan("/admin"), plan("/files")]);
-    let head = head("GET", "", &[]);
-    let told = |path: &str| router.is_ambiguous(&head, path, router.find(&head, path));
-    assert!(told("/admin%2Fusers") && told("/%2Fadmin") && told("/admin%5Cusers"));
-    assert!(!told("/files/a%2Fb") && !told("/@scope%2Fname") && !told("/admin/users"));
-    // As chats, editors and deployment tools have them.
-    for path in [
-        "/files/https%3A%2F%2Fhost%2Fadmin%2F1%3Ftoken%3Dx/ws",
-        "/files/git%40host%3Aorg%2Fadmin.git/apps",
-        "/rooms/%23admin%3Ahost/JO%2Fuv%2Bx",
-    ] {
-        assert!(!told(&normalize(path).unwrap()), "{path}");
-    }
-}
-
-#[test]
 fn many_routes_are_kept_apart() {
     let plans: Vec<_> = (0..2000).map(|n| plan(&format!("h{}.example/p{n}/x", n % 50))).collect();
     let router = router(&plans);
@@ -497,7 +481,6 @@ proptest! {
     fn nothing_makes_it_panic(host in any::<String>(), path in any::<String>()) {
         let _ = (HostPattern::parse(&host), PathPattern::prefix(&path), PathPattern::exact(&path));
         let router = router(&[plan("a.example/a"), plan("*.b/%40"), plan("~a"), plan("[::1]/")]);
-        let found = router.find(&head("GET", &host, &[]), &path);
-        router.is_ambiguous(&head("GET", &host, &[]), &path, found);
+        router.find(&head("GET", &host, &[]), &path);
     }
 }

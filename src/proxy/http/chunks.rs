@@ -2,8 +2,10 @@
 
 use std::borrow::Cow;
 use std::io;
+use std::sync::Arc;
 
 use crate::http::chunked::{ChunkedBody, Output};
+use crate::http::edits::Edits;
 use crate::http::grpc::GrpcStatus;
 use crate::net::body::{BodyEnd, BodyFilter, BodyTransfer, Filtered};
 
@@ -22,18 +24,25 @@ pub(super) struct Chunks {
     framing: u64,
     /// Learns how a call of gRPC has ended.
     call: Option<CallStatus>,
+    /// Request headers that the route replaces or removes. Trailers with these names are dropped.
+    edits: Option<Arc<Edits>>,
 }
 
 impl Chunks {
     pub(super) fn new(output: Output, most: Option<u64>) -> Self {
         let left = most.unwrap_or(u64::MAX);
-        Chunks { body: ChunkedBody::new(output), left, framing: 0, call: None }
+        Chunks { body: ChunkedBody::new(output), left, framing: 0, call: None, edits: None }
+    }
+
+    /// The body of a request whose headers are changed by `edits`.
+    pub(super) fn of_request(max_body: Option<u64>, edits: Option<Arc<Edits>>) -> Self {
+        Chunks { edits, ..Self::new(Output::Chunks, max_body) }
     }
 
     /// The answer to a call of gRPC, whose trailers are its metadata and tell how it has ended.
     pub(super) fn answering(call: &GrpcCall, output: Output) -> Self {
         let body = ChunkedBody::new(output).with_metadata();
-        Chunks { body, left: u64::MAX, framing: 0, call: Some(call.status.clone()) }
+        Chunks { body, left: u64::MAX, framing: 0, call: Some(call.status.clone()), edits: None }
     }
 }
 
@@ -50,9 +59,10 @@ impl BodyFilter for Chunks {
             {
                 call.set(status);
             }
-            let tail = match self.body.trailers() {
-                [] => Cow::Borrowed(&[][..]),
-                trailers => Cow::Owned(trailers.to_vec()),
+            let tail = match (self.body.trailers(), &self.edits) {
+                ([], _) => Cow::Borrowed(&[][..]),
+                (trailers, None) => Cow::Owned(trailers.to_vec()),
+                (trailers, Some(edits)) => Cow::Owned(without_replaced(trailers, edits)),
             };
             self.framing += tail.len() as u64;
             BodyEnd { used: done.used, tail }
@@ -63,4 +73,15 @@ impl BodyFilter for Chunks {
     fn framing(&self) -> u64 {
         self.framing
     }
+}
+
+/// Some backends merge trailers into the headers, where they would undo the route's edits.
+fn without_replaced(trailers: &[u8], edits: &Edits) -> Vec<u8> {
+    let is_replaced = |line: &[u8]| {
+        let colon = line.iter().position(|byte| *byte == b':');
+        let name = colon.and_then(|colon| std::str::from_utf8(&line[..colon]).ok());
+        name.is_some_and(|name| edits.replaces(name))
+    };
+    let lines = trailers.split_inclusive(|byte| *byte == b'\n');
+    lines.filter(|line| !is_replaced(line)).flatten().copied().collect()
 }

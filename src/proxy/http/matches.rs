@@ -65,6 +65,16 @@ pub(super) fn hidden(matches: &[RouteMatch]) -> Vec<Hidden> {
     by_route.into_iter().filter_map(told).collect()
 }
 
+/// Whether a path pattern spells out a parameter or an encoded slash. Such a route is meant for
+/// requests that no longer match it once those are removed or decoded.
+pub(super) fn matches_delimiter(matches: &RouteMatch) -> bool {
+    matches.paths.iter().any(|path| {
+        let (PathMatch::Exact(text) | PathMatch::Prefix(text) | PathMatch::Regex(text)) = path;
+        let text = text.to_ascii_uppercase();
+        [";", "%3B", "%2F", "%5C"].iter().any(|delimiter| text.contains(delimiter))
+    })
+}
+
 fn path_pattern(path: &PathMatch) -> Result<PathPattern, MatchFault> {
     match path {
         PathMatch::Exact(path) => PathPattern::exact(path),

@@ -7,12 +7,11 @@ use std::time::Instant;
 
 use crate::base::{ClientAddr, time};
 use crate::http::accept::Accept;
-use crate::http::chunked::Output;
 use crate::http::client::{Connection, Origin, Scheme};
 use crate::http::compression::Coding;
 use crate::http::cookie::CookieFilter;
 use crate::http::error::HeadError;
-use crate::http::field_name::Role;
+use crate::http::field_name::{Role, is_alias};
 use crate::http::forward::{RequestHop, write_request};
 use crate::http::h2::PREFACE;
 use crate::http::head::{FieldSpace, HeadLimits, PROXY_BYTES, lower_version, worth_reading};
@@ -35,6 +34,7 @@ use super::auth::Shown;
 use super::call::GrpcCall;
 use super::chunks::{Body, Chunks};
 use super::own::Own;
+use super::protection::is_ambiguous;
 use super::rule::{Action, HttpRule, Route};
 use super::sticky::Binding;
 use super::texts::RequestTexts;
@@ -249,7 +249,11 @@ impl Reader<'_> {
         let body = match framing {
             Framing::None | Framing::UntilClose => None,
             Framing::Length(length) => Some(Body::length(length)),
-            Framing::Chunked => Some(Body::filtered(Chunks::new(Output::Chunks, max_body))),
+            Framing::Chunked => {
+                let route = request.route.as_ref();
+                let edits = route.map(|route| Arc::clone(&route.request_edits.edits));
+                Some(Body::filtered(Chunks::of_request(max_body, edits)))
+            }
         };
         let Some(mut body) = body else { return 0 };
         if request.own.is_none() && self.paces(request) {
@@ -345,28 +349,31 @@ impl Reader<'_> {
         request: &mut Request,
     ) -> Result<(), Own> {
         let normal = path::normalize(head.path).map_err(|_| Own::refuse(400, "bad_path"))?;
-        let router = &self.http.router;
+        let identity_headers = &self.http.identity_headers;
         let (own, mut seen);
         seen = *head;
-        if !origin.trusted && router.asks_of_client() {
-            let is_own = |field: &&Field<'_>| !Role::of(field.name).tells_of_client();
+        if !origin.trusted && self.http.matches_trusted_header {
+            let is_own = |field: &&Field<'_>| !identity_headers.needs_trust(field.name);
             own = head.fields.iter().filter(is_own).copied().collect::<Vec<_>>();
             seen.fields = &own;
         }
-        let index = router.find(&seen, &normal);
-        if router.is_ambiguous(&seen, &normal, index) {
-            return Err(Own::refuse(400, "ambiguous_path"));
-        }
+        let index = self.http.router.find(&seen, &normal);
         let route = index.map(|index| &self.http.routes[index]).or(self.http.fallback.as_ref());
         let Some(route) = route else { return Err(Own::refuse(404, "no_route")) };
         request.route = Some(Arc::clone(route));
-        if head.method == "TRACE"
+        if head.method.eq_ignore_ascii_case("TRACE")
             && !route.options.allow_methods.iter().any(|method| method == "TRACE")
         {
             return Err(Own::refuse(405, "method_not_allowed"));
         }
         if !self.may_access(origin, route) {
             return Err(Own::refuse_for(403, Outcome::new(Reason::AccessDenied, Side::Client)));
+        }
+        let path = if route.options.normalize_path { &*normal } else { head.path };
+        if matches!(route.action, Action::Forward(_))
+            && is_ambiguous(self.http, route, (&seen, origin), (&normal, path))
+        {
+            return Err(Own::refuse(400, "ambiguous_path"));
         }
         if let (Framing::Length(length), Some(most)) = (head.body, route.options.max_body)
             && length > most
@@ -376,8 +383,8 @@ impl Reader<'_> {
         if !route.limits.is_empty() {
             let client = LimitSubject { address: origin.client, identity: self.identity };
             let header = |name: &str| {
-                let found = head.fields.iter().find(|field| field.name.eq_ignore_ascii_case(name));
-                found.map(|field| field.value)
+                let is_believed = origin.trusted || !identity_headers.needs_trust(name);
+                limit_key(head.fields, name).filter(|_| is_believed)
             };
             request.keys = Some(route.limits.keys(client, header));
         }
@@ -392,7 +399,7 @@ impl Reader<'_> {
         let hidden = bound.map(|(sticky, binding)| move |name: &[u8]| sticky.hides(name, binding));
         let hidden = hidden.as_ref().map(|hidden| hidden as CookieFilter<'_>);
         if let Some(auth) = route.options.auth.as_deref() {
-            let (auth, id) = ((auth, &route.options), request.texts.request_id());
+            let (auth, id) = ((auth, identity_headers.names()), request.texts.request_id());
             request.shown = Some(Shown::new(auth, (head, hidden), origin, &normal, id));
         }
         if !matches!(route.action, Action::Forward(_)) {
@@ -401,7 +408,6 @@ impl Reader<'_> {
         if let Some((status, reason)) = last_hop(head) {
             return Err(Own::refuse(status, reason));
         }
-        let path = if route.options.normalize_path { &*normal } else { head.path };
         let path = route.prefix.as_ref().map_or(Cow::Borrowed(path), |prefix| prefix.replace(path));
         request.coding = route
             .options
@@ -434,4 +440,12 @@ impl Reader<'_> {
         let client: IpAddr = origin.client;
         route.access.allows(client) && (!origin.trusted || self.rule.access.allows(client))
     }
+}
+
+/// The value of the header `name`, or else of a spelling that the backend may accept in its place.
+fn limit_key<'b>(fields: &[Field<'b>], name: &str) -> Option<&'b [u8]> {
+    let is_accepted =
+        |field: &&Field<'_>| is_alias(field.name, name) && Role::of(field.name) != Role::Alias;
+    let exact = fields.iter().find(|field| field.name.eq_ignore_ascii_case(name));
+    exact.or_else(|| fields.iter().find(is_accepted)).map(|field| field.value)
 }

@@ -12,19 +12,22 @@ use crate::http::authority::Authority;
 use crate::http::edits::Edits;
 use crate::http::field_name::same;
 use crate::http::path;
-use crate::http::route::Router;
+use crate::http::route::{Alternatives, Router};
 use crate::http::sticky_cookie::CookieKeys;
 use crate::http::template::{Template, Values};
 use crate::proxy::http_plan::{
     HeaderEdits, HttpOptions, HttpPlan, RouteAction, RouteMatch, RoutePlan,
 };
 use crate::traffic::request_limits::{RequestLimit, RequestLimits};
-use crate::traffic::{Access, AccessPlan, Authorization, ClientPacers, ConnectionCaps};
+use crate::traffic::{
+    Access, AccessPlan, Authorization, AuthorizationPlan, ClientPacers, ConnectionCaps,
+};
 use crate::upstream::Pool;
 
 use super::auth::Authenticator;
 use super::fault::HttpFault;
-use super::matches::{Hidden, hidden, match_plans};
+use super::identity_headers::IdentityHeaders;
+use super::matches::{Hidden, hidden, match_plans, matches_delimiter};
 use super::sticky::Sticky;
 use crate::http::{RequestCounts, RequestStats};
 
@@ -34,6 +37,10 @@ pub struct HttpRule {
     /// Peers that are believed about the clients before them.
     pub(super) trusted: Vec<IpNet>,
     pub(super) router: Router,
+    pub(super) alternatives: Alternatives,
+    pub(super) identity_headers: IdentityHeaders,
+    /// Whether a route matches on a header that only trusted proxies may send.
+    pub(super) matches_trusted_header: bool,
     /// By the router's index.
     pub(super) routes: Vec<Arc<Route>>,
     /// The rule's own backends, which serve what no route takes.
@@ -62,6 +69,10 @@ pub struct Route {
     pub(super) access: Access,
     /// By identity, besides that of the rule.
     pub(super) authorization: Option<Authorization>,
+    /// For comparing the protection of two routes.
+    pub(super) authorization_plan: Option<AuthorizationPlan>,
+    /// Whether a path pattern contains `;` or an encoded slash.
+    pub(super) matches_delimiter: bool,
     /// Whether its backends may get several requests on one connection.
     pub(super) keeps_connections: bool,
     /// Whether bodies of its requests are held to a pace, besides that of the rule.
@@ -105,14 +116,14 @@ pub(super) struct Groups {
 /// Edits of a head, with their values.
 #[derive(Default)]
 pub(super) struct RouteEdits {
-    pub(super) edits: Edits,
+    pub(super) edits: Arc<Edits>,
     values: Vec<Template>,
 }
 
 /// What becomes of the front of a path.
 pub(super) struct PrefixChange {
-    strip: String,
-    with: String,
+    pub(super) strip: String,
+    pub(super) with: String,
 }
 
 impl HttpRule {
@@ -129,15 +140,28 @@ impl HttpRule {
         for (index, route) in plan.routes.iter().enumerate() {
             matches.extend(match_plans(&route.matches)?.into_iter().map(|plan| (index, plan)));
         }
-        let router = Router::of_routes(matches)?;
+        let router = Router::of_routes(matches.iter().cloned())?;
+        let alternatives = Alternatives::new(&matches, plan.routes.iter().any(is_protected));
+        let identity_headers = IdentityHeaders::of(plan);
+        let mut matched = plan.routes.iter().flat_map(|route| &route.matches.headers);
+        let matches_trusted_header = matched.any(|(name, _)| identity_headers.needs_trust(name));
+        let reserve = |mut route: Route| {
+            let names = identity_headers.names().iter().map(String::as_str);
+            Arc::make_mut(&mut route.request_edits.edits).withhold(names);
+            Arc::new(route)
+        };
         let routes = plan.routes.iter().zip(parts);
-        let routes = routes.map(|(route, parts)| Route::new(route, parts).map(Arc::new));
-        let fallback = own.map(|parts| Route::of_rule(plan, parts).map(Arc::new)).transpose()?;
+        let routes = routes.map(|(route, parts)| Route::new(route, parts).map(reserve));
+        let routes = routes.collect::<Result<_, _>>()?;
+        let fallback = own.map(|parts| Route::of_rule(plan, parts).map(reserve)).transpose()?;
         Ok(HttpRule {
             options: plan.options.clone(),
             trusted: plan.trusted_proxies.clone(),
             router,
-            routes: routes.collect::<Result<_, _>>()?,
+            alternatives,
+            identity_headers,
+            matches_trusted_header,
+            routes,
             fallback,
             response_edits: RouteEdits::new(&plan.response_headers)?,
             unrouted: Arc::default(),
@@ -231,6 +255,8 @@ impl Route {
             limits: RequestLimits::new(parts.limits.iter().cloned()),
             access: Access::new(&plan.access),
             authorization: plan.authorization.as_ref().map(Authorization::new),
+            authorization_plan: plan.authorization.clone(),
+            matches_delimiter: matches_delimiter(&plan.matches),
             keeps_connections: parts.keep_connections(&plan.options),
             paces_uploads: plan.bandwidth.client.upload.is_some() || parts.pace_uploads(),
             sticky: parts.sticky(&plan.options),
@@ -252,6 +278,8 @@ impl Route {
             limits: RequestLimits::new(parts.limits.iter().cloned()),
             access: Access::new(&AccessPlan::default()),
             authorization: None,
+            authorization_plan: None,
+            matches_delimiter: false,
             keeps_connections: parts.keep_connections(options),
             paces_uploads: parts.pace_uploads(),
             sticky: parts.sticky(options),
@@ -355,16 +383,17 @@ impl RouteEdits {
             Some(((_, written), value)) if !can_be_host(value) => {
                 Err(HttpFault::HostValue(written.clone()))
             }
-            _ => Ok(RouteEdits { edits, values }),
+            _ => Ok(RouteEdits { edits: Arc::new(edits), values }),
         }
     }
 
     /// Takes out as well what no client may write.
     fn withholding(mut self, options: &HttpOptions) -> Self {
-        self.edits.withhold(options.reserved_headers.iter().map(String::as_str));
+        let edits = Arc::make_mut(&mut self.edits);
+        edits.withhold(options.reserved_headers.iter().map(String::as_str));
         if let Some(auth) = &options.auth {
-            self.edits.withhold(auth.backend_headers().iter().map(String::as_str));
-            self.edits.withhold(auth.hide_credentials.then_some("Authorization"));
+            edits.withhold(auth.backend_headers().iter().map(String::as_str));
+            edits.withhold(auth.hide_credentials.then_some("Authorization"));
         }
         self
     }
@@ -375,6 +404,15 @@ impl RouteEdits {
             value.write(out, values);
         }
     }
+}
+
+/// Whether a route has a protection that another route of its rule may lack.
+fn is_protected(route: &RoutePlan) -> bool {
+    matches!(route.action, RouteAction::Respond { status: 400.., .. })
+        || route.access != AccessPlan::default()
+        || route.authorization.is_some()
+        || route.options.auth.is_some()
+        || !route.rate_limits.is_empty()
 }
 
 /// Whether a request could name what `value` comes to as its host. Of an empty one nothing is written.

@@ -3,8 +3,9 @@
 
 use std::sync::LazyLock;
 
-use tidegate::http::message::{Framing, RequestHead, Version};
-use tidegate::http::path::{normalize, replace_prefix};
+use tidegate::http::message::{Field, Framing, RequestHead, Version};
+use tidegate::http::overrides;
+use tidegate::http::path::{normalize, readings, replace_prefix};
 use tidegate::http::route::{MatchPlan, PathPattern, Router};
 
 static ROUTER: LazyLock<Router> = LazyLock::new(|| {
@@ -23,6 +24,7 @@ static ROUTER: LazyLock<Router> = LazyLock::new(|| {
 /// Takes a path as a client wrote it.
 pub fn take(bytes: &[u8]) {
     let Ok(written) = std::str::from_utf8(bytes) else { return };
+    check_overrides(written);
     let normal = normalize(written);
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
     assert_eq!(normalize(&encoded(written, plain)), normal, "letters and their codes are one");
@@ -36,10 +38,9 @@ pub fn take(bytes: &[u8]) {
     }
     assert!(is_clean(&normal), "{normal:?}");
 
-    let route = |path: &str| {
-        let found = ROUTER.find(&head(written), path);
-        (found, ROUTER.is_ambiguous(&head(written), path, found))
-    };
+    check_readings(written, &normal);
+
+    let route = |path: &str| ROUTER.find(&head(written), path);
     // None of these separates segments.
     let sign = |byte: u8| plain(byte) || b"!$&'()*+,;=:@".contains(&byte);
     let spelled = normalize(&encoded(written, sign)).expect("the same path").into_owned();
@@ -49,6 +50,28 @@ pub fn take(bytes: &[u8]) {
     {
         replaced(written, &normal, prefix, with);
     }
+}
+
+/// The readings include the normal form, are bounded, and stay below a stripped prefix.
+fn check_readings(written: &str, normal: &str) {
+    let all = readings(written, None).unwrap_or_default();
+    assert!(all.len() <= 48, "{written:?}");
+    assert!(all.is_empty() || all.iter().any(|reading| reading.path == normal), "{all:?}");
+    assert!(all.iter().all(|reading| reading.keeps_dot_segments || is_clean(&reading.path)));
+    if normal.starts_with("/api/") {
+        let below = readings(written, Some(("/api", ""))).unwrap_or_default();
+        assert!(below.iter().all(|reading| reading.path.starts_with("/api/")), "{below:?}");
+    }
+}
+
+/// Uses `text` as a query and as override headers, which cannot yield more than they contain.
+fn check_overrides(text: &str) {
+    let fields = [Field { name: "X-Original-URL", value: text.as_bytes() }];
+    assert!(overrides::paths(&fields).all(|path| text.starts_with(path) && !path.contains('?')));
+    let query = format!("_method={text}");
+    let post = RequestHead { method: "POST", query: Some(&query), ..head("/") };
+    let lengths: Vec<_> = overrides::methods(&post).map(|method| method.len()).collect();
+    assert!(!lengths.is_empty() && lengths.iter().sum::<usize>() <= text.len(), "{text:?}");
 }
 
 /// Has `with` put in the place of `prefix`: what comes out is the rest of the normal form behind

@@ -20,17 +20,17 @@ use crate::support::tls::{Authority, TLS13, originate};
 /// `alice:secret`, by `htpasswd -nbB`.
 const ALICE: &str = "alice:$2y$05$ZFIUaeNmdKoVqKJ8OAckKOf78W0m47df7TmhCG.UyH5.h2SmNSiZq";
 /// As clients send it, and with a wrong password.
-const RIGHT: &str = "Authorization: Basic YWxpY2U6c2VjcmV0\r\n";
+pub(super) const RIGHT: &str = "Authorization: Basic YWxpY2U6c2VjcmV0\r\n";
 const WRONG: &str = "Authorization: Basic YWxpY2U6c2VjcmV0cw==\r\n";
 
-fn basic() -> AuthPlan {
+pub(super) fn basic() -> AuthPlan {
     let file = UserFile { path: "users".into(), users: Users::parse(ALICE).unwrap() };
     let by = AuthMethod::Basic { realm: "the \"staff\"".into(), file: Arc::new(file) };
     AuthPlan { by, allow_preflight: false, hide_credentials: false }
 }
 
 /// Asks the server at `address`.
-fn forward(address: SocketAddr) -> ForwardPlan {
+pub(super) fn forward(address: SocketAddr) -> ForwardPlan {
     let check = plan(&[]).pool.check;
     let backends = vec![BackendPlan::new(address)];
     ForwardPlan {
@@ -44,18 +44,18 @@ fn forward(address: SocketAddr) -> ForwardPlan {
     }
 }
 
-fn by(forward: ForwardPlan) -> AuthPlan {
+pub(super) fn by(forward: ForwardPlan) -> AuthPlan {
     let by = AuthMethod::Forward(Box::new(forward));
     AuthPlan { by, allow_preflight: false, hide_credentials: false }
 }
 
-fn guarded(backends: &[SocketAddr], auth: AuthPlan) -> RulePlan {
+pub(super) fn guarded(backends: &[SocketAddr], auth: AuthPlan) -> RulePlan {
     let options = HttpOptions { auth: Some(Arc::new(auth)), ..Default::default() };
     let http = Some(HttpPlan { options, ..Default::default() });
     RulePlan { http, ..http_plan(backends) }
 }
 
-fn get(path: &str, fields: &str) -> String {
+pub(super) fn get(path: &str, fields: &str) -> String {
     format!("GET {path} HTTP/1.1\r\nHost: a\r\n{fields}\r\n")
 }
 

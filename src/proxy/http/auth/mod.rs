@@ -19,8 +19,8 @@ use crate::http::client::Origin;
 use crate::http::cookie::CookieFilter;
 use crate::http::forward::{Subrequest, write_subrequest};
 use crate::http::message::{Field, RequestHead};
+use crate::http::overrides;
 use crate::proxy::auth_plan::{AuthMethod, AuthPlan};
-use crate::proxy::http_plan::HttpOptions;
 use crate::upstream::{Pool, PoolPlan};
 
 pub(super) use authority::{Refusal, Verdict, ask};
@@ -97,7 +97,7 @@ impl Shown {
     /// What the request of `head` shows on a route that has `auth`; `path` is its normal form. Cookies
     /// that are `hidden` are for nobody but this proxy.
     pub(super) fn new(
-        (auth, options): (&AuthPlan, &HttpOptions),
+        (auth, identity_headers): (&AuthPlan, &[String]),
         (head, hidden): (&RequestHead<'_>, Option<CookieFilter<'_>>),
         origin: &Origin<'_>,
         path: &str,
@@ -114,7 +114,7 @@ impl Shown {
                     origin,
                     path,
                     request_id,
-                    reserved: &options.reserved_headers,
+                    reserved: identity_headers,
                     hidden_cookies: hidden,
                 };
                 write_subrequest(&mut asked, head, &sub);
@@ -157,6 +157,7 @@ fn is_preflight(head: &RequestHead<'_>) -> bool {
         && has("access-control-request-method")
         && !has("authorization")
         && !has("cookie")
+        && overrides::methods(head).next().is_none()
 }
 
 #[cfg(test)]
@@ -182,6 +183,7 @@ mod tests {
             &format!("{whole}\r\nCookie: a=b"),
             &format!("{whole}\r\nAuthorization: Basic x"),
             &format!("{whole}\r\nContent-Length: 5"),
+            &format!("{whole}\r\nX-HTTP-Method-Override: DELETE"),
         ] {
             assert!(!with_head(lines, is_preflight), "{lines}");
         }

@@ -29,8 +29,8 @@ pub(super) struct H2Client {
 
 /// An answer that has ended.
 pub(super) struct Answer {
-    head: Response<()>,
-    body: String,
+    pub(super) head: Response<()>,
+    pub(super) body: String,
     trailers: Option<HeaderMap>,
 }
 
@@ -46,12 +46,15 @@ impl H2Client {
     }
 
     /// Begins `request`; its body is sent by what comes back.
-    async fn begin(&mut self, request: Request<()>) -> (ResponseFuture, SendStream<Bytes>) {
+    pub(super) async fn begin(
+        &mut self,
+        request: Request<()>,
+    ) -> (ResponseFuture, SendStream<Bytes>) {
         let requests = timeout(SOON, self.requests.clone().ready()).await.expect("no room in time");
         requests.unwrap().send_request(request, false).unwrap()
     }
 
-    async fn ask(&mut self, request: Request<()>) -> Result<Answer, h2::Error> {
+    pub(super) async fn ask(&mut self, request: Request<()>) -> Result<Answer, h2::Error> {
         let requests = timeout(SOON, self.requests.clone().ready()).await.expect("no room in time");
         let (answer, _) = requests?.send_request(request, true)?;
         whole(answer).await

@@ -1,0 +1,267 @@
+//! The other routes that a request belongs to if its backend interprets it differently.
+//!
+//! Routing compares one exact form of the path, the method and the host. Backends are more lenient,
+//! so a request that misses a protected route can still reach the resource behind it. This module
+//! lists the routes that those lenient interpretations select. It never changes the routing result.
+
+use std::borrow::Cow;
+
+use super::super::client::{Origin, forwarded_hosts};
+use super::super::message::RequestHead;
+use super::super::overrides;
+use super::super::path::{Reading, comparable, normalize, readings};
+use super::host::{MAX_HOST, RequestHost, split_port};
+use super::rank::Rank;
+use super::table::Conditions;
+use super::{MatchPlan, PathPattern, Router};
+
+/// Maximum number of path bytes that are looked up for one request, over all interpretations.
+const MAX_LOOKUP_BYTES: usize = 256 * 1024;
+/// The cost of a lookup in addition to its path, in bytes.
+const LOOKUP_OVERHEAD: usize = 256;
+/// Maximum number of forwarded hosts, and of path override headers, that are examined.
+const MAX_OVERRIDES: usize = 16;
+
+const COMMON_METHODS: [&str; 7] = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"];
+
+/// What another interpretation of a request selects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Alternative {
+    /// The route with this index.
+    Route(usize),
+    /// No route.
+    Unrouted,
+    /// No route, because dot segments were left unresolved. This is the usual result for a path
+    /// such as `/x/../api`, and does not indicate that the request leaves its route.
+    UnroutedDots,
+}
+
+/// A routed request.
+#[derive(Clone, Copy)]
+pub struct Routed<'a> {
+    /// The head, with the fields that routing saw.
+    pub head: &'a RequestHead<'a>,
+    /// Where the request comes from.
+    pub origin: &'a Origin<'a>,
+    /// The normal form of its path.
+    pub normal: &'a str,
+    /// The readings of the path that is forwarded.
+    pub readings: &'a [Reading],
+}
+
+/// Finds the alternative routes of requests. Built once per rule.
+#[derive(Clone, Debug, Default)]
+pub struct Alternatives {
+    /// The same routes with lowercase paths. `None` if no route is protected.
+    caseless: Option<Router>,
+    /// The methods that an override can select. Empty if no route matches on the method.
+    methods: Vec<String>,
+    has_uppercase_pattern: bool,
+    has_exact_path_with_slash: bool,
+    has_host: bool,
+    has_port: bool,
+}
+
+/// A path to look up.
+struct Candidate<'a> {
+    path: Cow<'a, str>,
+    /// What it means if no route matches. `None` for a path from an override header, which counts
+    /// only for routes that name a path, because front proxies also set those headers.
+    unrouted: Option<Alternative>,
+}
+
+impl Alternatives {
+    /// Prepares for the routes that [`Router::of_routes`] compiles. Unless a route `is_protected`,
+    /// only interpretations that can select no route at all are examined.
+    pub fn new(plans: &[(usize, MatchPlan)], is_protected: bool) -> Self {
+        let all = || plans.iter().map(|(_, plan)| plan);
+        let mut methods: Vec<_> = all().flat_map(|plan| plan.methods.iter().cloned()).collect();
+        if !methods.is_empty() {
+            methods.extend(COMMON_METHODS.map(str::to_owned));
+            methods.sort();
+            methods.dedup();
+        }
+        if !is_protected || plans.is_empty() {
+            return Self { methods, ..Self::default() };
+        }
+        let caseless = plans.iter().map(|(index, plan)| {
+            (*index, MatchPlan { path: plan.path.caseless(), ..plan.clone() })
+        });
+        let ends_in_slash = |plan: &MatchPlan| matches!(&plan.path, PathPattern::Exact(path) if path.len() > 1 && path.ends_with('/'));
+        Self {
+            caseless: Router::of_routes(caseless).ok(),
+            methods,
+            has_uppercase_pattern: all().any(|plan| has_uppercase(plan.path.signed().1)),
+            has_exact_path_with_slash: all().any(ends_in_slash),
+            has_host: all().any(|plan| plan.host.is_some()),
+            has_port: all().any(|plan| plan.host.as_ref().is_some_and(|host| host.port.is_some())),
+        }
+    }
+
+    /// The distinct alternatives of `request`, which may include its own route. Returns `None` if
+    /// it has too many interpretations to examine.
+    pub fn find(&self, router: &Router, request: &Routed<'_>) -> Option<Vec<Alternative>> {
+        let Routed { head, normal, .. } = *request;
+        let methods = self.other_methods(head);
+        let hosts = self.other_hosts(router, request)?;
+        let paths = self.other_paths(request)?;
+        let mut found = Vec::new();
+        if methods.is_empty() && hosts.is_empty() && paths.is_empty() && self.is_strict(request) {
+            return Some(found);
+        }
+        let own = Candidate { path: comparable(normal), unrouted: Some(Alternative::Unrouted) };
+        let paths = || [&own].into_iter().chain(&paths);
+        let bytes: usize = paths().map(|path| path.path.len() + LOOKUP_OVERHEAD).sum();
+        if bytes * (methods.len() + 1) * (hosts.len() + 1) > MAX_LOOKUP_BYTES {
+            return None;
+        }
+        for host in [None].into_iter().chain(hosts.iter().map(Some)) {
+            for method in [head.method].into_iter().chain(methods.iter().copied()) {
+                let head = RequestHead { method, host: host.map_or(head.host, |h| &**h), ..*head };
+                for Candidate { path, unrouted } in paths() {
+                    self.visit(router, &head, path, |route| {
+                        let alternative = match route {
+                            Some(route) if host.is_some() && !route.rank.names_host() => None,
+                            Some(route) if unrouted.is_none() && !route.rank.names_path() => None,
+                            Some(route) => Some(Alternative::Route(route.index)),
+                            None => unrouted.filter(|_| host.is_none()),
+                        };
+                        let new = alternative.filter(|alternative| !found.contains(alternative));
+                        found.extend(new);
+                    });
+                }
+            }
+        }
+        Some(found)
+    }
+
+    /// Whether [`Self::visit`] would find only the request's own route.
+    fn is_strict(&self, request: &Routed<'_>) -> bool {
+        let path = request.normal;
+        self.caseless.is_none()
+            || !(self.has_uppercase_pattern
+                || self.has_exact_path_with_slash
+                || has_uppercase(path)
+                || path.len() > 1 && path.ends_with('/')
+                || request.head.method == "HEAD")
+    }
+
+    /// Reports the route of one interpretation, and any more specific route that matches if case,
+    /// the trailing slash or the difference between HEAD and GET is ignored. A route that is not
+    /// more specific is skipped, because the configuration distinguishes the two spellings.
+    fn visit(
+        &self,
+        router: &Router,
+        head: &RequestHead<'_>,
+        path: &str,
+        mut report: impl FnMut(Option<&Conditions>),
+    ) {
+        let strict = router.select(head, path);
+        report(strict);
+        let Some(caseless) = &self.caseless else { return };
+        let rank = strict.map(|route| route.rank);
+        let mut look_up = |router: &Router, path: &str, counts: fn(Rank) -> bool| {
+            let get = RequestHead { method: "GET", ..*head };
+            let as_get = (head.method == "HEAD").then(|| router.search(&get, path)).flatten();
+            for route in router.select(head, path).into_iter().chain(as_get) {
+                if Some(route.rank) > rank && counts(route.rank) {
+                    report(Some(route));
+                }
+            }
+        };
+        let lowercase = (self.has_uppercase_pattern || has_uppercase(path))
+            .then(|| (caseless, path.to_ascii_lowercase()));
+        let lowercase = lowercase.as_ref().map(|(router, path)| (*router, path.as_str()));
+        for (router, path) in [(router, path)].into_iter().chain(lowercase) {
+            look_up(router, path, |_| true);
+            match path.strip_suffix('/') {
+                Some("") => {}
+                Some(path) => look_up(router, path, |_| true),
+                // A regular expression such as `/$` would match every path with a slash added.
+                None if self.has_exact_path_with_slash => {
+                    look_up(router, &format!("{path}/"), Rank::is_exact_path);
+                }
+                None => {}
+            }
+        }
+    }
+
+    /// The method in another case, which Flask accepts, and the methods that overrides name.
+    fn other_methods(&self, head: &RequestHead<'_>) -> Vec<&str> {
+        let mut found = Vec::new();
+        if self.methods.is_empty() {
+            return found;
+        }
+        let own = Cow::Borrowed(head.method.as_bytes());
+        for named in [own].into_iter().chain(overrides::methods(head)) {
+            for method in self.methods.iter().map(String::as_str) {
+                if method.as_bytes().eq_ignore_ascii_case(&named)
+                    && method != head.method
+                    && !found.contains(&method)
+                {
+                    found.push(method);
+                }
+            }
+        }
+        found
+    }
+
+    /// The host with the ports that routes name, because backends select a site by name alone, and
+    /// the hosts that a trusted proxy passes on in `X-Forwarded-Host` or `Forwarded`.
+    fn other_hosts(&self, router: &Router, request: &Routed<'_>) -> Option<Vec<String>> {
+        let Routed { head, origin, normal, .. } = *request;
+        let mut hosts = Vec::new();
+        if self.has_host && origin.trusted {
+            let others = forwarded_hosts(head.fields).filter(|host| *host != head.host);
+            hosts.extend(others.take(MAX_OVERRIDES + 1).map(str::to_owned));
+            if hosts.len() > MAX_OVERRIDES {
+                return None;
+            }
+        }
+        let mut buffer = [0; MAX_HOST];
+        if self.has_port
+            && let Some(host) = RequestHost::read(head.host, &mut buffer)
+            // A request that names the port it arrived on belongs to the routes of that port.
+            && !host.has_port(Some(origin.connection.port))
+        {
+            let own = router.select(head, &comparable(normal));
+            let names_host = own.is_some_and(|route| route.rank.names_host());
+            let ports = router.ports(host).filter(|port| !host.has_port(Some(*port)));
+            let ports = ports.filter(|port| !names_host || *port == origin.connection.port);
+            hosts.extend(ports.map(|port| format!("{}:{port}", split_port(head.host).0)));
+        }
+        Some(hosts)
+    }
+
+    fn other_paths<'a>(&self, request: &Routed<'a>) -> Option<Vec<Candidate<'a>>> {
+        let mut paths = Vec::new();
+        for reading in request.readings.iter().filter(|reading| reading.path != request.normal) {
+            let unrouted = match reading.keeps_dot_segments {
+                true => Alternative::UnroutedDots,
+                false => Alternative::Unrouted,
+            };
+            paths.push(Candidate { path: comparable(&reading.path), unrouted: Some(unrouted) });
+        }
+        if self.caseless.is_none() {
+            return Some(paths);
+        }
+        for (count, named) in overrides::paths(request.head.fields).enumerate() {
+            if count == MAX_OVERRIDES {
+                return None;
+            }
+            let others = readings(named, None)?.into_iter().map(|reading| reading.path);
+            for path in others.chain([normalize(named).ok()?.into_owned()]) {
+                let path = Cow::Owned(comparable(&path).into_owned());
+                paths.push(Candidate { path, unrouted: None });
+            }
+        }
+        Some(paths)
+    }
+}
+
+fn has_uppercase(text: &str) -> bool {
+    text.bytes().any(|byte| byte.is_ascii_uppercase())
+}
+
+#[cfg(test)]
+mod tests;

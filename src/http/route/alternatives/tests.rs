@@ -1,0 +1,113 @@
+use super::super::super::client::{Connection, Scheme};
+use super::super::super::head::{FieldSpace, HeadLimits};
+use super::super::super::request::parse_request;
+use super::super::HostPattern;
+use super::*;
+
+/// Parses `[METHODS ][host]path`, where the path is `=/exact`, `~regex` or a prefix.
+fn plan(text: &str) -> MatchPlan {
+    let (methods, text) = text.split_once(' ').unwrap_or(("", text));
+    let (host, path) = text.split_at(text.find(['=', '~', '/']).unwrap());
+    let path = match path.split_at(1) {
+        ("=", path) => PathPattern::exact(path),
+        ("~", regex) => PathPattern::regex(regex),
+        _ => PathPattern::prefix(path),
+    };
+    MatchPlan {
+        host: (!host.is_empty()).then(|| HostPattern::parse(host).unwrap()),
+        path: path.unwrap(),
+        methods: methods.split_terminator(',').map(str::to_owned).collect(),
+        headers: Vec::new(),
+    }
+}
+
+/// The alternatives of a request that a trusted proxy sent to port 8443.
+fn alternatives(routes: &[&str], request: &str) -> Option<Vec<Alternative>> {
+    let plans: Vec<_> = routes.iter().map(|text| plan(text)).enumerate().collect();
+    let router = Router::of_routes(plans.clone()).unwrap();
+    let (line, fields) = request.split_once('\n').unwrap_or((request, "Host: a"));
+    let text = format!("{line} HTTP/1.1\n{fields}\n\n").replace('\n', "\r\n");
+    let mut space = FieldSpace::new();
+    let head = parse_request(text.as_bytes(), &mut space, &HeadLimits::default()).unwrap().unwrap();
+    let peer = "10.0.0.1".parse().unwrap();
+    let connection = Connection { peer, scheme: Scheme::Http, port: 8443 };
+    let origin = Origin::new(connection, &head, &["10.0.0.0/8".parse().unwrap()]);
+    let (normal, readings) = (normalize(head.path).unwrap(), readings(head.path, None).unwrap());
+    let request = Routed { head: &head, origin: &origin, normal: &normal, readings: &readings };
+    Alternatives::new(&plans, true).find(&router, &request)
+}
+
+fn reaches_first(routes: &[&str], request: &str) -> bool {
+    alternatives(routes, request).unwrap().contains(&Alternative::Route(0))
+}
+
+#[test]
+fn lenient_spellings_reach_the_route() {
+    for (routes, request) in [
+        (&["/admin"][..], "GET /ADMIN;x/users"),
+        (&["/Admin"], "GET /admin"),
+        (&["/@admin"], "GET /%40admin;x"),
+        (&["=/secret"], "GET /Secret/"),
+        (&["=/secret/"], "GET /secret"),
+        (&["~\\.php$", "~."], "GET /a.PHP/"),
+        (&["~^/Admin"], "GET /aDMIN"),
+        (&["/admin", "=/admin/health"], "GET /ADMIN/health/"),
+        (&["GET /admin", "GET,HEAD /"], "HEAD /admin"),
+        (&["GET /admin"], "head /admin"),
+        (&["DELETE /a"], "POST /a;x?b=c&%5Fmethod=d%65lete"),
+        (&["DELETE /a"], "GET /a\nHost: a\nX_HTTP.Method: PUT, delete"),
+        (&["/admin"], "GET /\nHost: a\nX-Rewrite-URL: /admin;x?y"),
+        (&["a:9000/"], "GET /\nHost: A.:1"),
+        (&["*.a:9000/"], "GET /\nHost: b.a"),
+        (&["a:8443/", "a/"], "GET /\nHost: a:1"),
+        (&["b/"], "GET /\nHost: a\nX-Forwarded-Host: B, a"),
+        (&["b/"], "GET /\nHost: a\nForwarded: host=b"),
+    ] {
+        assert!(reaches_first(routes, request), "{routes:?} {request:?}");
+    }
+}
+
+#[test]
+fn spellings_that_the_configuration_distinguishes_stay_apart() {
+    for (routes, request) in [
+        (&["/admin", "/Admin"][..], "GET /Admin/x"),
+        (&["=/a", "=/a/"], "GET /a/"),
+        (&["/", "=/a/"], "GET /a/"),
+        (&["/", "~^/[A-Z]+$"], "GET /ABC"),
+        (&["~[A-Z]"], "GET /abc"),
+        (&["~/$", "=/b/"], "GET /a"),
+        (&["GET /a", "HEAD /a"], "HEAD /a"),
+        (&["DELETE /a"], "GET /a?_method=DELETE"),
+        (&["/", "/a"], "GET /a\nHost: a\nX-Original-URL: /b"),
+        (&["/", "a/"], "GET /\nHost: a\nX-Forwarded-Host: b"),
+        (&["a:9000/"], "GET /\nHost: a:8443"),
+        (&["a:9000/", "a/"], "GET /\nHost: a"),
+    ] {
+        assert!(!reaches_first(routes, request), "{routes:?} {request:?}");
+    }
+}
+
+#[test]
+fn encoded_slashes_within_a_route_select_no_other() {
+    for path in [
+        "/files/a%2Fb",
+        "/@scope%2Fname",
+        "/files/https%3A%2F%2Fhost%2Fadmin%2F1%3Ftoken%3Dx/ws",
+        "/files/git%40host%3Aorg%2Fadmin.git/apps",
+        "/rooms/%23admin%3Ahost/JO%2Fuv%2Bx",
+    ] {
+        let found = alternatives(&["/admin", "/", "/files"], &format!("GET {path}")).unwrap();
+        assert!(matches!(found[..], [Alternative::Route(1 | 2)]), "{path}: {found:?}");
+    }
+}
+
+#[test]
+fn the_number_of_interpretations_is_bounded() {
+    let hosts = |count| format!("GET /\nHost: a\nX-Forwarded-Host: {}", "b,".repeat(count));
+    assert!(alternatives(&["b/"], &hosts(MAX_OVERRIDES)).is_some());
+    assert_eq!(alternatives(&["b/"], &hosts(MAX_OVERRIDES + 1)), None);
+    let path = format!("/{}/a;b/c%2Fd/e.", "x".repeat(8000));
+    let methods = "Host: a\nX-HTTP-Method: PUT, PATCH, DELETE, POST, OPTIONS";
+    assert!(alternatives(&["PUT /a"], &format!("GET {path}")).is_some());
+    assert_eq!(alternatives(&["PUT /a"], &format!("GET {path}\n{methods}")), None);
+}

@@ -1,0 +1,68 @@
+//! The precedence of a route as a value, for comparing the results of separate lookups.
+
+use std::cmp::Reverse;
+
+use super::{MatchPlan, PathPattern};
+
+/// The greater rank takes a request that both routes match. Routes that differ only in their order
+/// in the file are equal, unless they are regular expressions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Rank {
+    host: HostRank,
+    has_port: bool,
+    path: PathRank,
+    has_methods: bool,
+    headers: usize,
+    regex_order: Reverse<usize>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum HostRank {
+    Any,
+    Wildcard { length: usize },
+    Exact,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum PathRank {
+    Any,
+    Prefix { length: usize },
+    Regex,
+    Exact,
+}
+
+impl Rank {
+    pub(super) fn of(index: usize, plan: &MatchPlan) -> Self {
+        let host = match &plan.host {
+            None => HostRank::Any,
+            Some(host) if host.wildcard => HostRank::Wildcard { length: host.name.len() },
+            Some(_) => HostRank::Exact,
+        };
+        let path = match &plan.path {
+            PathPattern::Any => PathRank::Any,
+            PathPattern::Prefix(prefix) => PathRank::Prefix { length: prefix.len() },
+            PathPattern::Regex(_) => PathRank::Regex,
+            PathPattern::Exact(_) => PathRank::Exact,
+        };
+        Self {
+            host,
+            has_port: plan.host.as_ref().is_some_and(|host| host.port.is_some()),
+            path,
+            has_methods: !plan.methods.is_empty(),
+            headers: plan.headers.len(),
+            regex_order: Reverse(if path == PathRank::Regex { index } else { 0 }),
+        }
+    }
+
+    pub(super) fn names_host(self) -> bool {
+        self.host != HostRank::Any
+    }
+
+    pub(super) fn names_path(self) -> bool {
+        self.path != PathRank::Any
+    }
+
+    pub(super) fn is_exact_path(self) -> bool {
+        self.path == PathRank::Exact
+    }
+}

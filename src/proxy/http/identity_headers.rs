@@ -1,0 +1,70 @@
+//! The request headers through which a rule tells its backends who the client is.
+//!
+//! A backend cannot tell which route a request took, so a header that carries an identity on one
+//! route is reserved on all routes of the rule. A client's own copy does not reach backends, the auth
+//! service, `match.headers` or a rate limit key.
+
+use crate::http::field_name::{Role, is_alias, same};
+use crate::proxy::auth_plan::AuthMethod;
+use crate::proxy::http_plan::HttpPlan;
+
+/// Words that mark one of `auth.backend_headers` as a statement about the user. Other headers in
+/// that list may be credentials or parameters that the auth service has to validate, such as
+/// `X-Api-Key` or `X-Tenant`, so it receives the client's copy, as it does with nginx and Traefik.
+const IDENTITY_WORDS: [&str; 12] = [
+    "email", "group", "groups", "identity", "remote", "role", "roles", "subject", "uid", "user",
+    "userid", "username",
+];
+
+/// The identity headers of one rule.
+#[derive(Debug, Default)]
+pub(super) struct IdentityHeaders(Vec<String>);
+
+impl IdentityHeaders {
+    pub(super) fn of(plan: &HttpPlan) -> Self {
+        let routes = plan.routes.iter().map(|route| (&route.request_headers, &route.options));
+        let mut names = Vec::new();
+        for (edits, options) in routes.chain([(&plan.request_headers, &plan.options)]) {
+            let written = edits.set.iter().chain(&edits.add);
+            let identities = written.filter(|(_, value)| has_identity(value));
+            let addresses = edits.set.iter().filter(|(_, value)| value == "{client}");
+            names.extend(identities.chain(addresses).map(|(name, _)| name));
+            if let Some(AuthMethod::Forward(forward)) = options.auth.as_ref().map(|auth| &auth.by) {
+                names.extend(&forward.user_header);
+                names.extend(forward.backend_headers.iter().filter(|name| names_user(name)));
+            }
+        }
+        names.sort();
+        names.dedup();
+        Self(names.into_iter().filter(|name| can_be_reserved(name)).cloned().collect())
+    }
+
+    pub(super) fn names(&self) -> &[String] {
+        &self.0
+    }
+
+    /// Whether decisions must ignore the header `name` from a peer that is not a trusted proxy.
+    pub(super) fn needs_trust(&self, name: &str) -> bool {
+        let role = Role::of(name);
+        role.tells_of_client()
+            || role == Role::Alias
+            || self.0.iter().any(|known| is_alias(name, known))
+    }
+}
+
+fn has_identity(template: &str) -> bool {
+    template.replace("{{", "").contains("{identity}")
+}
+
+fn names_user(name: &str) -> bool {
+    let mut words = name.split(|character: char| !character.is_ascii_alphanumeric());
+    words.any(|word| IDENTITY_WORDS.iter().any(|known| word.eq_ignore_ascii_case(known)))
+}
+
+/// Credentials belong to the client on other routes, and headers such as `X-Forwarded-For` have
+/// rules of their own.
+fn can_be_reserved(name: &str) -> bool {
+    matches!(Role::of(name), Role::EndToEnd | Role::ForwardedOther | Role::ClientCert)
+        && !same(name, "authorization")
+        && !same(name, "cookie")
+}

@@ -1,0 +1,286 @@
+//! A protected route covers the other spellings of its requests, and ordinary traffic still passes.
+
+use std::time::Instant;
+
+use http::Request;
+use tidegate::proxy::http_plan::{
+    Group, HttpOptions, PathMatch, RouteAction, RouteMatch, RoutePlan,
+};
+use tidegate::proxy::{HttpRule, RouteParts, Rule, Snapshot};
+use tidegate::traffic::request_limits::{RequestLimit, RequestLimitPlan};
+use tidegate::traffic::{Access, AccessPlan, Action};
+use tidegate::upstream::PoolPlan;
+
+use super::auth::{RIGHT, basic, get};
+use super::http2::H2Client;
+use super::limits::fixed;
+use super::*;
+use crate::limits::limited;
+
+/// An open route for `=/exact`, `~regex` or a prefix.
+pub(super) fn open(path: &str, backend: &Backend) -> RoutePlan {
+    let pattern = match path.split_at(1) {
+        ("=", exact) => PathMatch::Exact(exact.into()),
+        ("~", regex) => PathMatch::Regex(regex.into()),
+        _ => PathMatch::Prefix(path.into()),
+    };
+    let pool = PoolPlan { rule: "web/route".into(), ..plan(&[backend.address]).pool };
+    RoutePlan {
+        name: path.replace('/', "-"),
+        matches: RouteMatch { paths: vec![pattern], ..Default::default() },
+        action: RouteAction::Forward(vec![Group { weight: 1, pool }]),
+        ..fixed()
+    }
+}
+
+/// A route that admits only 10.0.0.0/8.
+pub(super) fn closed(path: &str, backend: &Backend) -> RoutePlan {
+    let access = AccessPlan { allow: vec!["10.0.0.0/8".parse().unwrap()], deny: Vec::new() };
+    RoutePlan { access, ..open(path, backend) }
+}
+
+/// Adds a limit of one request that counts by `header`, or by address, to the first route.
+pub(super) fn limit_first_route(proxy: &Proxy, header: Option<&str>) {
+    let mut with_limit = http_plan(&[]);
+    limited(&mut with_limit, 0.001, 1.0, Action::Reject);
+    let (limit, header) = (with_limit.rate_limit.unwrap(), header.map(Into::into));
+    let limit = RequestLimitPlan { name: "first".into(), limit, header, told: false };
+    let before = proxy.snapshot.current();
+    let rule = &before.rules[0];
+    let mut plan = rule.plan.http.clone().unwrap();
+    plan.routes[0].rate_limits.push(limit.clone());
+    let own = RouteParts { pools: vec![Arc::clone(&rule.pool)], ..Default::default() };
+    let mut parts = vec![own.clone(); plan.routes.len()];
+    parts[0].limits.push(Arc::new(RequestLimit::new(limit, (1, 2), Instant::now(), |_| {})));
+    let rule = Arc::new(Rule {
+        plan: rule.plan.clone(),
+        pool: Arc::clone(&rule.pool),
+        access: Access::new(&rule.plan.access),
+        caps: None,
+        limiter: None,
+        client_pacers: None,
+        tls: None,
+        authorization: None,
+        http: Some(Arc::new(HttpRule::new(&plan, Some(own), parts).unwrap())),
+        stats: Arc::clone(&rule.stats),
+    });
+    proxy.snapshot.publish(Snapshot::new(vec![rule], before.tcp, None));
+}
+
+async fn proxy(routes: Vec<RoutePlan>, default: &[SocketAddr]) -> Proxy {
+    let http = Some(HttpPlan { routes, ..Default::default() });
+    Proxy::of(RulePlan { http, ..http_plan(default) }).await
+}
+
+/// Sends each `[METHOD ][//host]/path[ name:value]` over HTTP/1.1 and HTTP/2. A path that starts
+/// with two slashes is written after a host.
+async fn expect(proxy: &Proxy, status: u16, requests: &[&str]) {
+    let (mut http1, mut http2) = (Client::of(proxy).await, H2Client::of(proxy).await);
+    for text in requests {
+        let mut words = text.split(' ').peekable();
+        let method = words.next_if(|word| !word.starts_with('/')).unwrap_or("GET");
+        let target = words.next().unwrap();
+        let (host, path) = match target.strip_prefix("//") {
+            Some(rest) => rest.split_at(rest.find('/').unwrap()),
+            None => ("a", target),
+        };
+        let mut request = Request::builder().method(method).uri(format!("http://{host}{path}"));
+        let mut fields = format!("Host: {host}\r\n");
+        for field in words {
+            let (name, value) = field.split_once(':').unwrap();
+            request = request.header(name, value);
+            fields += &format!("{name}: {value}\r\n");
+        }
+        for target in [path.to_owned(), format!("http://{host}{path}")] {
+            http1.send(&format!("{method} {target} HTTP/1.1\r\n{fields}\r\n")).await;
+            let response = if method == "HEAD" { http1.head().await } else { http1.answer().await };
+            assert_eq!(response[9..12], status.to_string(), "{text}: {response}");
+        }
+        let response = http2.ask(request.body(()).unwrap()).await.unwrap();
+        assert_eq!(response.head.status(), status, "{text} over HTTP/2");
+    }
+}
+
+#[tokio::test]
+async fn other_spellings_of_a_protected_path_are_rejected() {
+    let backend = Backend::echo().await;
+    let routes = ["/admin", "=/secret", r"~\.php$"].map(|path| closed(path, &backend));
+    let proxy = proxy(routes.into(), &[backend.address]).await;
+    let routed = ["/admin/a;x", "//a//admin", "/%61dmin", "/x/../admin", "/admin/", "/a;b.php"];
+    expect(&proxy, 403, &routed).await;
+    let ambiguous = [
+        "/admin;x/users",
+        "/admin;/users",
+        "/;/admin/users",
+        "/;a%2Fb/admin",
+        "/admin%3Bx/users",
+        "/x/..;/admin",
+        "/x/;/../;/admin",
+        "/x/;y/../secret",
+        "/admin%2fusers",
+        "/%2Fadmin",
+        "/admin%5Cusers",
+        "/x%2Fy/../../secret;z",
+        "/admin/../x",
+        "/admin/%2e%2e/x",
+        "/admin./users",
+        "/ADMIN/users",
+        "/Admin;x%2Fusers",
+        "/secret/",
+        "/secret/.",
+        "/secret;x",
+        "/secret%20",
+        "/a.php;x",
+        "/a.PHP",
+        "/ x-original-url:/admin",
+    ];
+    expect(&proxy, 400, &ambiguous).await;
+    assert_eq!(backend.connections(), 0);
+}
+
+#[tokio::test]
+async fn ordinary_paths_reach_the_backend_unchanged() {
+    let backend = Backend::echo().await;
+    let routes = vec![closed("/admin", &backend), open("/api", &backend), open("=/b", &backend)];
+    let proxy = proxy(routes, &[backend.address]).await;
+    let mut client = Client::of(&proxy).await;
+    for path in [
+        "/a;jsessionid=1",
+        "/b;jsessionid=1",
+        "/api;v=2/users",
+        "/api%2Fusers",
+        "/API/",
+        "/api/v4/projects/group%2Fadmin/repository/files/src%2Fa.rs",
+        "/owner/repo/src/branch/feature%2Fadmin",
+        "/v2/library%2Fadmin/manifests/sha256:0a",
+        "/bucket/Admin//a%20b;c%3Bd%5Ce./",
+        "/administrator;x",
+        "/x;/admin",
+        "/api/../x",
+    ] {
+        let response = client.ask(&get(path, "")).await;
+        assert!(response.contains(&format!("\r\n\r\nGET {path} HTTP/1.1\r\n")), "{response}");
+    }
+}
+
+#[tokio::test]
+async fn an_open_route_is_no_way_into_protected_default_backends() {
+    let backend = Backend::echo().await;
+    let routes = ["/public", "=/health/", r"~\.css$"].map(|path| open(path, &backend)).into();
+    let options = HttpOptions { auth: Some(Arc::new(basic())), ..Default::default() };
+    let http = Some(HttpPlan { routes, options, ..Default::default() });
+    let proxy = Proxy::of(RulePlan { http, ..http_plan(&[backend.address]) }).await;
+    expect(&proxy, 200, &["/public/A;x/b%2Fc", "/health/", "/a;v=1/b.css"]).await;
+    expect(&proxy, 400, &["/users;.css", "/public/;/../users", "/users/../public/a"]).await;
+    // The stricter route matched, so nothing is evaded.
+    expect(&proxy, 401, &["/public;x/a", "/PUBLIC/a"]).await;
+}
+
+#[tokio::test]
+async fn routes_without_default_backends_are_an_allowlist() {
+    let backend = Backend::echo().await;
+    let routes = ["/api", r"~\.css$", "=/a;b"].map(|path| open(path, &backend));
+    let proxy = proxy(routes.into(), &[]).await;
+    expect(&proxy, 400, &["/users;.css", "/api/;/../users"]).await;
+    expect(&proxy, 200, &["/api/a;b", "/x/../api", "/a;b"]).await;
+    expect(&proxy, 404, &["/api;x"]).await;
+}
+
+#[tokio::test]
+async fn every_kind_of_protection_counts_and_equal_protection_does_not() {
+    let backend = Backend::echo().await;
+    let with_auth = |path| {
+        let options = HttpOptions { auth: Some(Arc::new(basic())), ..Default::default() };
+        RoutePlan { options, ..open(path, &backend) }
+    };
+    let (body, content_type) = (String::new(), String::new());
+    let gone = RouteAction::Respond { status: 404, body, content_type };
+    let slash = RouteAction::Redirect { to: "/docs/".into(), status: 301 };
+    let loopback = AccessPlan { allow: vec!["127.0.0.0/8".parse().unwrap()], deny: Vec::new() };
+    let routes = vec![
+        open("/login", &backend),
+        with_auth("/staff"),
+        with_auth("/staff/pay"),
+        RoutePlan { action: gone, ..open("/metrics", &backend) },
+        RoutePlan { action: slash, ..open("=/docs", &backend) },
+        RoutePlan { access: loopback, ..open("/local", &backend) },
+    ];
+    let proxy = proxy(routes, &[backend.address]).await;
+    expect(&proxy, 400, &["/staff;x", "/metrics;x"]).await;
+    expect(&proxy, 200, &["/docs/", "/local;x", "/login;x"]).await;
+    let response = Client::of(&proxy).await.ask(&get("/staff/pay;x", RIGHT)).await;
+    assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
+    limit_first_route(&proxy, None);
+    expect(&proxy, 400, &["/login;x", "/LOGIN"]).await;
+}
+
+#[tokio::test]
+async fn the_path_is_checked_as_the_backend_receives_it() {
+    let backend = Backend::echo().await;
+    let stripping = |path: &str, with: Option<&str>| RoutePlan {
+        strip_prefix: Some(path.into()),
+        rewrite_prefix: with.map(Into::into),
+        ..open(path, &backend)
+    };
+    let options = HttpOptions { normalize_path: true, ..Default::default() };
+    let routes = vec![
+        stripping("/app", None),
+        closed("/app/admin", &backend),
+        stripping("/files", Some("/static")),
+        RoutePlan { options, ..open("/normal", &backend) },
+    ];
+    let proxy = proxy(routes, &[backend.address]).await;
+    let ambiguous = ["/app/admin;x", "/app/;/../;/admin", "/app/%2Fadmin", "/files/;/../users"];
+    expect(&proxy, 400, &ambiguous).await;
+    expect(&proxy, 200, &["/app/a;x", "/files/a;x", "/app/admin/../../normal"]).await;
+}
+
+#[tokio::test]
+async fn other_spellings_of_a_protected_method_are_rejected() {
+    let backend = Backend::echo().await;
+    let by = |methods: &[&str], mut route: RoutePlan| {
+        route.matches.methods = methods.iter().map(|method| (*method).to_owned()).collect();
+        route
+    };
+    let routes = vec![
+        by(&["DELETE"], closed("/items", &backend)),
+        by(&["GET"], closed("/report", &backend)),
+        by(&["GET"], closed("/docs/draft", &backend)),
+        by(&["GET", "HEAD"], open("/docs", &backend)),
+    ];
+    let proxy = proxy(routes, &[backend.address]).await;
+    expect(&proxy, 403, &["DELETE /items", "HEAD /report"]).await;
+    expect(&proxy, 405, &["trace /"]).await;
+    let ambiguous = [
+        "delete /items",
+        "get /report",
+        "HEAD /docs/draft",
+        "POST /items x-http-method-override:DELETE",
+        "POST /items;x x_method_override:delete",
+        "POST /items?_method=DELETE",
+    ];
+    expect(&proxy, 400, &ambiguous).await;
+    let ordinary = ["POST /items x-http-method-override:PATCH", "delete /other", "HEAD /docs"];
+    expect(&proxy, 200, &ordinary).await;
+}
+
+#[tokio::test]
+async fn other_spellings_of_a_protected_host_are_covered() {
+    let backend = Backend::echo().await;
+    let at = |host: &str| {
+        let mut route = closed("/", &backend);
+        route.matches.hosts = vec![host.to_owned()];
+        route
+    };
+    let routes = vec![at("private.example"), at("admin.example:8443")];
+    let trusted_proxies = vec!["127.0.0.1/32".parse().unwrap()];
+    let http = Some(HttpPlan { routes, trusted_proxies, ..Default::default() });
+    let proxy = Proxy::of(RulePlan { http, ..http_plan(&[backend.address]) }).await;
+    expect(&proxy, 403, &["//PRIVATE.example./", "//private.example:1/"]).await;
+    let ambiguous =
+        ["//admin.example:1/", "//admin.example/", "/ x-forwarded-host:private.example"];
+    expect(&proxy, 400, &ambiguous).await;
+    expect(&proxy, 200, &["/ x-forwarded-host:www.example"]).await;
+    let mismatch = "GET http://a/ HTTP/1.1\r\nHost: private.example\r\n\r\n";
+    assert!(Client::of(&proxy).await.ask(mismatch).await.starts_with("HTTP/1.1 400 "));
+}
