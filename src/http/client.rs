@@ -120,6 +120,39 @@ impl<'b> Origin<'b> {
     }
 }
 
+impl Origin<'_> {
+    /// The origin that an auth service evaluates: the host that `head` is routed by, and its port.
+    /// Many front proxies pass a client's `X-Forwarded-Host` on, so nothing is derived from it.
+    pub(super) fn as_routed(&self, head: &RequestHead<'_>) -> Origin<'static> {
+        let Self { connection, trusted, client, scheme, .. } = *self;
+        let names_port = from_right(head.fields, Role::ForwardedPort).next().is_some();
+        let port = match port_of(head.host) {
+            Some(port) if trusted => port,
+            _ if !names_port && self.host.and_then(port_of) == Some(self.port) => {
+                scheme.default_port()
+            }
+            _ => self.port,
+        };
+        Origin { connection, trusted, client, scheme, host: None, port }
+    }
+
+    /// The part of `X-Forwarded-For` that trusted proxies wrote: the client and the hops after it.
+    pub(super) fn verified_hops<'f>(&self, fields: &[Field<'f>]) -> Vec<&'f str> {
+        let mut hops = Vec::new();
+        if self.client == self.connection.peer {
+            return hops;
+        }
+        for hop in from_right(fields, Role::ForwardedFor) {
+            hops.push(hop);
+            if parse_address(hop) == Some(self.client) {
+                break;
+            }
+        }
+        hops.reverse();
+        hops
+    }
+}
+
 /// Every host that `X-Forwarded-Host` and `Forwarded` name.
 pub(super) fn forwarded_hosts<'b>(fields: &[Field<'b>]) -> impl Iterator<Item = &'b str> {
     let forwarded = forwarded::from_right(fields).filter_map(|element| element?.host);

@@ -19,7 +19,7 @@ mod subrequest;
 
 pub use response::{ResponseHop, Told, write_response};
 pub(crate) use response::{write_connection, write_status};
-pub use subrequest::{Subrequest, add_fields, copy_fields, write_subrequest};
+pub use subrequest::{Subrequest, add_fields, copy_fields, without_conditions, write_subrequest};
 
 /// Which fields tell a backend of the client. What is off is still taken out when an untrusted peer
 /// wrote it, and passes when a trusted one did.

@@ -79,6 +79,11 @@ pub fn replace_prefix<'p>(written: &'p str, prefix: &str, with: &str) -> Option<
     })
 }
 
+/// Whether `written` has a `.` or `..` segment, encoded or not.
+pub fn has_dot_segments(written: &str) -> bool {
+    written.split('/').any(|segment| matches!(dots(segment), Some(1 | 2)))
+}
+
 /// The normal form as routes compare it: there, `%40` is `@`. The RFC lets a reserved character
 /// mean something else than its encoding, but in a path none but the slash has a meaning of its own
 /// to most backends, and a route for `/@admin` must not be passed by as `/%40admin`.

@@ -1,15 +1,16 @@
 //! What an authority is asked about a request before it goes on, and what is taken over from the
 //! answer.
 //!
-//! It is asked with the request's own fields, and believes what they say. So nothing stands there by
-//! which a client could tell another request than the one that it makes, and nothing that is about a
-//! body or about what the client has in its cache.
+//! The auth service receives the request's own headers, as it does with nginx and Traefik. The
+//! exceptions are headers that frame a body, and headers with which a client could describe another
+//! request or another user.
 
 use super::super::cookie::CookieFilter;
 use super::super::edits::Edits;
 use super::super::encode;
-use super::super::field_name::{Role, begins, same};
+use super::super::field_name::{Role, begins, begins_as_alias, is_alias, same};
 use super::super::message::{Field, RequestHead};
+use super::super::overrides::is_override;
 use super::{Disclosure, RequestHop, named_by_connection, write_disclosure, write_field};
 use crate::http::client::Origin;
 
@@ -27,7 +28,7 @@ pub struct Subrequest<'a> {
     pub path: &'a str,
     /// Its id.
     pub request_id: &'a str,
-    /// Names that only the authority may write.
+    /// Headers that state an identity. The client's copies are withheld.
     pub reserved: &'a [String],
     /// The cookies that are kept from it, as from the backend; `None`: all pass.
     pub hidden_cookies: Option<CookieFilter<'a>>,
@@ -52,11 +53,15 @@ pub fn write_subrequest(out: &mut Vec<u8>, head: &RequestHead<'_>, sub: &Subrequ
     encode::field(out, "Host", sub.host.as_bytes());
     let named = named_by_connection(head.fields);
     for (place, field) in head.fields.iter().enumerate() {
-        let passes = Role::of(field.name) == Role::EndToEnd
-            && !named.has(place)
-            && !is_misleading(field.name)
-            && (is_credential(field.name) || !is_one_of(field.name, sub.reserved));
-        if passes {
+        let passes = match Role::of(field.name) {
+            Role::Date | Role::Via => true,
+            Role::EndToEnd | Role::MaxForwards => !named.has(place) && !is_misleading(field.name),
+            Role::ClientCert => sub.origin.trusted,
+            // These credentials are meant for this hop, which delegates the check.
+            Role::HopByHop => field.name.eq_ignore_ascii_case("proxy-authorization"),
+            _ => false,
+        };
+        if passes && !sub.reserved.iter().any(|reserved| is_alias(field.name, reserved)) {
             write_field(out, field, sub.hidden_cookies);
         }
     }
@@ -68,8 +73,11 @@ pub fn write_subrequest(out: &mut Vec<u8>, head: &RequestHead<'_>, sub: &Subrequ
         out.extend_from_slice(query.as_bytes());
     }
     out.extend_from_slice(b"\r\n");
+    // Auth services read the leftmost address, which a client could have written.
+    let hops = sub.origin.verified_hops(head.fields).join(", ");
+    let verified = [Field { name: "X-Forwarded-For", value: hops.as_bytes() }];
     let hop = RequestHop {
-        origin: sub.origin,
+        origin: &sub.origin.as_routed(head),
         path: sub.path,
         query: head.query,
         request_id: sub.request_id,
@@ -79,23 +87,26 @@ pub fn write_subrequest(out: &mut Vec<u8>, head: &RequestHead<'_>, sub: &Subrequ
         edits: Edits::NONE,
         values: &|_, _| {},
     };
-    write_disclosure(out, head, &hop, false);
+    write_disclosure(out, &RequestHead { fields: &verified, ..*head }, &hop, false);
     out.extend_from_slice(b"\r\n");
 }
 
-/// Whether a field could have the authority judge another request, or answer something else than its
-/// judgement: some believe `X-Original-URL` before `X-Forwarded-Uri`, and a 304 lets nobody in.
-fn is_misleading(name: &str) -> bool {
-    const NAMES: [&str; 5] =
-        ["range", "x-rewrite-url", "x-method-override", "x-http-method", "x-http-method-override"];
-    begins(name, "if-")
-        || begins(name, "x-original-")
-        || NAMES.iter().any(|known| same(name, known))
+/// The subrequest without its conditional and range headers, or `None` if it has none. An auth
+/// service that applies them to its own response replies with 304, 412 or 416 instead of a decision.
+pub fn without_conditions(subrequest: &[u8]) -> Option<Vec<u8>> {
+    let is_condition = |line: &[u8]| {
+        let name = line.split(|byte| *byte == b':').next().unwrap_or_default();
+        std::str::from_utf8(name).is_ok_and(|name| begins(name, "if-") || same(name, "range"))
+    };
+    let lines = subrequest.split_inclusive(|byte| *byte == b'\n');
+    let rest: Vec<u8> = lines.filter(|line| !is_condition(line)).flatten().copied().collect();
+    (rest.len() < subrequest.len()).then_some(rest)
 }
 
-/// Whether clients show by it who they are.
-fn is_credential(name: &str) -> bool {
-    same(name, "authorization") || same(name, "cookie")
+/// Whether a header could make the auth service evaluate another request. Some prefer
+/// `X-Original-URL` to `X-Forwarded-Uri`.
+fn is_misleading(name: &str) -> bool {
+    begins_as_alias(name, "x-original-") || is_override(name)
 }
 
 fn is_one_of(name: &str, names: &[String]) -> bool {
@@ -138,7 +149,7 @@ mod tests {
             origin: &origin,
             path: "/private",
             request_id: "7",
-            reserved: &["Remote-User".to_owned(), "Authorization".to_owned()],
+            reserved: &["Remote-User".to_owned()],
             hidden_cookies: Some(&|name| name == b"tg-1"),
         };
         write_subrequest(&mut out, &head, &sub);
@@ -166,10 +177,10 @@ mod tests {
              X-Forwarded-Method: OPTIONS\r\nX_Forwarded_Host: b\r\nForwarded: for=10.0.0.1\r\n\
              X-Forwarded-For: 10.0.0.1\r\nX-Real-IP: 10.0.0.1\r\nX-Original-URL: /public\r\n\
              X_Original_Method: GET\r\nX-Rewrite-Url: /public\r\nX-HTTP-Method-Override: PUT\r\n\
-             Remote-User: admin\r\nremote_user: admin\r\nIf-None-Match: *\r\nRange: bytes=9-\r\n\r\n";
+             Remote-User: admin\r\nremote_user: admin\r\nRemote.User: admin\r\n\r\n";
         for trusted in ["10.0.0.0/8", "203.0.113.9/32"] {
             let asked = asked(request, trusted).to_lowercase();
-            for forged in ["public", "original", "options", "override", "admin", "if-", "range"] {
+            for forged in ["public", "original", "options", "override", "admin"] {
                 assert!(!asked.contains(forged), "{forged} in {asked}");
             }
             assert_eq!(asked.matches("x-forwarded-uri: ").count(), 1);

@@ -23,6 +23,7 @@ use crate::http::retry::is_idempotent;
 use crate::http::upgrade::Offer;
 use crate::http::{path, request_id};
 use crate::net::body::Passed;
+use crate::proxy::auth_plan::AuthMethod;
 use crate::proxy::outcome::{Outcome, Reason, Side};
 use crate::proxy::rule::{Rule, Snapshot};
 use crate::proxy::worker_context::WorkerContext;
@@ -369,7 +370,7 @@ impl Reader<'_> {
         if !self.may_access(origin, route) {
             return Err(Own::refuse_for(403, Outcome::new(Reason::AccessDenied, Side::Client)));
         }
-        let path = if route.options.normalize_path { &*normal } else { head.path };
+        let path = if forwards_normal_path(route, head.path) { &*normal } else { head.path };
         if matches!(route.action, Action::Forward(_))
             && is_ambiguous(self.http, route, (&seen, origin), (&normal, path))
         {
@@ -440,6 +441,14 @@ impl Reader<'_> {
         let client: IpAddr = origin.client;
         route.access.allows(client) && (!origin.trusted || self.rule.access.allows(client))
     }
+}
+
+/// Whether the backend gets the normal form of the path. An auth service evaluates the path with
+/// its dot segments resolved, so the backend must not get a chance to read them as names.
+fn forwards_normal_path(route: &Route, written: &str) -> bool {
+    let auth = route.options.auth.as_deref().map(|auth| &auth.by);
+    route.options.normalize_path
+        || matches!(auth, Some(AuthMethod::Forward(_))) && path::has_dot_segments(written)
 }
 
 /// The value of the header `name`, or else of a spelling that the backend may accept in its place.

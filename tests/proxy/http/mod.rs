@@ -25,6 +25,7 @@ mod connection_auth;
 mod counts;
 mod early;
 mod empty_upload;
+mod forward_auth;
 mod framing;
 mod groups;
 mod grpc;

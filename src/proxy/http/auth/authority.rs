@@ -11,7 +11,7 @@ use crate::base::{ClientAddr, time};
 use crate::http::answer::{AnswerHop, tells_of_content};
 use crate::http::chunked::Output;
 use crate::http::field_name::same;
-use crate::http::forward::{ResponseHop, copy_fields, write_response};
+use crate::http::forward::{ResponseHop, copy_fields, without_conditions, write_response};
 use crate::http::head::{FieldSpace, HeadLimits};
 use crate::http::message::Framing;
 use crate::http::response::{clarify, parse_response};
@@ -63,6 +63,7 @@ pub(in crate::proxy::http) async fn ask(
     until: Instant,
 ) -> Result<Verdict, Fault> {
     let asking = async {
+        let mut unconditional = None;
         let (mut tried, mut reuse, mut fault) = (Vec::new(), true, "auth_unavailable");
         while tried.len() < MOST_TRIES {
             let choice = Choice { tried: &tried, ..Choice::of(client) };
@@ -75,7 +76,15 @@ pub(in crate::proxy::http) async fn ask(
                 .await;
             let Ok(reached) = reached else { break };
             let (reused, address) = (reached.reused, reached.lease.address().0);
-            match converse(worker, plan, reached, question).await {
+            let sent = unconditional.as_deref().unwrap_or(question);
+            match converse(worker, plan, reached, sent).await {
+                // The client's conditions are about the backend's resource, not about this response.
+                Ok(Verdict::Refuse(refusal)) if matches!(refusal.status, 304 | 412 | 416) => {
+                    match without_conditions(sent) {
+                        Some(plain) => unconditional = Some(plain),
+                        None => return Ok(Verdict::Refuse(refusal)),
+                    }
+                }
                 Ok(verdict) => return Ok(verdict),
                 // It may have been closed just then.
                 Err(_) if reused => reuse = false,

@@ -1,0 +1,82 @@
+//! The headers that an auth service receives.
+
+use tidegate::proxy::auth_plan::ForwardPlan;
+
+use super::auth::{by, forward, get, guarded};
+use super::*;
+
+/// The subrequest that `request` causes.
+async fn subrequest(request: &str, is_trusted: bool) -> String {
+    let auth_service = Played::new().await;
+    let backend_headers = vec!["Remote-User".to_owned(), "X-Tenant".to_owned()];
+    let auth = by(ForwardPlan { backend_headers, ..forward(auth_service.address) });
+    let mut plan = guarded(&[auth_service.address], auth);
+    let http = plan.http.as_mut().unwrap();
+    http.options.reserved_headers = Arc::new(vec!["Remote-User".into(), "X-Tenant".into()]);
+    http.trusted_proxies.extend(is_trusted.then(|| "127.0.0.0/8".parse::<ipnet::IpNet>().unwrap()));
+    let proxy = Proxy::of(plan).await;
+    let mut client = Client::of(&proxy).await;
+    client.send(request).await;
+    auth_service.accept().await.head().await
+}
+
+#[tokio::test]
+async fn the_auth_service_receives_credentials_and_signed_headers() {
+    let passed = "Proxy-Authorization: Basic YTpi\r\nDate: Tue, 01 Jan 2030 00:00:00 GMT\r\n\
+                  Via: 1.1 front\r\nRange: bytes=0-1\r\nIf-Match: \"a\"\r\nX-Tenant: b\r\n";
+    let received = subrequest(&get("/", &format!("{passed}Remote-User: root\r\n")), false).await;
+    assert!(received.contains(passed) && !received.contains("root"), "{received}");
+}
+
+#[tokio::test]
+async fn the_auth_service_evaluates_the_routed_host_and_the_verified_address() {
+    for forged in [
+        "X-Forwarded-For: 10.9.9.9, 203.0.113.9, 127.0.0.2\r\nX-Forwarded-Proto: https\r\n\
+         X-Forwarded-Host: public:444\r\nX-Forwarded-Prefix: /public\r\n\
+         X-Forwarded-Uri: /public\r\nX-Forwarded-Server: public\r\nForwarded: host=public\r\n",
+        "Forwarded: for=203.0.113.9;proto=https;host=\"public:444\"\r\n",
+    ] {
+        let received = subrequest(&get("/", forged), true).await;
+        for line in ["-Host: a\r\n", "-Port: 443\r\n", "-Proto: https\r\n", "-For: 203.0.113.9, "] {
+            assert!(received.contains(line), "no {line:?} in {received}");
+        }
+        assert_eq!(received.contains("127.0.0.2"), forged.contains("127.0.0.2"), "{received}");
+        assert!(!received.contains("public") && !received.contains("10.9.9.9"), "{received}");
+    }
+}
+
+#[tokio::test]
+async fn a_condition_that_the_auth_service_applies_to_itself_blocks_nobody() {
+    let backend = Backend::echo().await;
+    let auth_service = Backend::answering(|request| {
+        let status = match () {
+            () if request.contains("If-None-Match") => 304,
+            () if request.contains("Range") => 416,
+            () if request.contains("Cookie: good") => 200,
+            () => 412,
+        };
+        format!("HTTP/1.1 {status} x\r\nContent-Length: 0\r\n\r\n")
+    })
+    .await;
+    let proxy = Proxy::of(guarded(&[backend.address], by(forward(auth_service.address)))).await;
+    let mut client = Client::of(&proxy).await;
+    for condition in ["If-None-Match: *\r\n", "Range: bytes=9-\r\n"] {
+        let response = client.ask(&get("/", &format!("Cookie: good\r\n{condition}"))).await;
+        assert!(
+            response.starts_with("HTTP/1.1 200 ") && response.contains(condition),
+            "{response}"
+        );
+        assert!(client.ask(&get("/", condition)).await.starts_with("HTTP/1.1 412 "));
+    }
+}
+
+#[tokio::test]
+async fn the_backend_receives_the_path_that_the_auth_service_allowed() {
+    let (backend, auth_service) = (Backend::echo().await, Backend::echo().await);
+    let proxy = Proxy::of(guarded(&[backend.address], by(forward(auth_service.address)))).await;
+    let mut client = Client::of(&proxy).await;
+    for (path, received) in [("/admin/%2e./public", "/public"), ("/a//%62;c", "/a//%62;c")] {
+        let response = client.ask(&get(path, "")).await;
+        assert!(response.contains(&format!("GET {received} HTTP/1.1")), "{response}");
+    }
+}
