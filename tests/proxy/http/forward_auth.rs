@@ -1,8 +1,13 @@
-//! The headers that an auth service receives.
+//! The headers that an auth service receives, and its cookies on local responses.
+
+use std::time::Duration;
 
 use tidegate::proxy::auth_plan::ForwardPlan;
+use tidegate::proxy::http_plan::{HttpOptions, RouteAction, RoutePlan};
 
 use super::auth::{by, forward, get, guarded};
+use super::http2::H2Client;
+use super::spellings::open;
 use super::*;
 
 /// The subrequest that `request` causes.
@@ -78,5 +83,50 @@ async fn the_backend_receives_the_path_that_the_auth_service_allowed() {
     for (path, received) in [("/admin/%2e./public", "/public"), ("/a//%62;c", "/a//%62;c")] {
         let response = client.ask(&get(path, "")).await;
         assert!(response.contains(&format!("GET {received} HTTP/1.1")), "{response}");
+    }
+}
+
+#[tokio::test]
+async fn a_renewed_cookie_is_sent_with_every_local_response() {
+    const COOKIES: &str = "Set-Cookie: a=1\r\nSet-Cookie: b=2\r\n";
+    let auth_service = Backend::answering(|request| {
+        let status = if request.contains("Uri: /denied") { 401 } else { 200 };
+        format!("HTTP/1.1 {status} x\r\n{COOKIES}Content-Length: 0\r\n\r\n")
+    })
+    .await;
+    let broken = Backend::answering(|_| "nonsense\r\n\r\n".to_owned()).await;
+    let silent = Backend::answering(|_| String::new()).await;
+    let auth = Some(Arc::new(by(forward(auth_service.address))));
+    let options = HttpOptions { auth, ..Default::default() };
+    let route = |path: &str| RoutePlan { options: options.clone(), ..open(path, &broken) };
+    let (body, content_type) = ("fixed".to_owned(), "text/plain".to_owned());
+    let hasty = HttpOptions { first_byte_timeout: Duration::from_millis(20), ..options.clone() };
+    let routes = vec![
+        RoutePlan {
+            action: RouteAction::Redirect { to: "/".into(), status: 302 },
+            ..route("/302")
+        },
+        RoutePlan {
+            action: RouteAction::Respond { status: 200, body, content_type },
+            ..route("/200")
+        },
+        RoutePlan { action: RouteAction::Forward(Vec::new()), ..route("/503") },
+        RoutePlan { options: hasty, ..open("/504", &silent) },
+        route("/"),
+    ];
+    let http = Some(HttpPlan { routes, ..Default::default() });
+    let proxy = Proxy::of(RulePlan { http, ..http_plan(&[]) }).await;
+    let (mut http1, mut http2) = (Client::of(&proxy).await, H2Client::of(&proxy).await);
+    for status in ["200", "302", "502", "503", "504"] {
+        let response = http1.ask(&get(&format!("/{status}"), "")).await;
+        assert!(&response[9..12] == status && response.contains(COOKIES), "{response}");
+        let caching = if status < "400" { "private" } else { "no-store" };
+        assert!(response.contains(&format!("Cache-Control: {caching}\r\n")), "{response}");
+        let response = http2.get(&format!("http://a/{status}")).await;
+        assert_eq!(response.head.headers().get_all("set-cookie").iter().count(), 2, "{status}");
+    }
+    for path in ["/503", "/denied"] {
+        let response = http1.ask(&get(path, "Content-Type: application/grpc\r\n")).await;
+        assert!(response.contains("grpc-status: ") && response.contains(COOKIES), "{response}");
     }
 }

@@ -263,6 +263,17 @@ impl Reading<'_> {
 }
 
 impl Refusal {
+    /// The cookies and challenges of the response, for a gRPC client, which gets a status instead.
+    pub(in crate::proxy::http) fn login_fields(&self) -> Vec<u8> {
+        let (mut space, mut fields) = (FieldSpace::new(), Vec::new());
+        let limits = HeadLimits { head: usize::MAX, ..HeadLimits::default() };
+        if let Ok(Some(head)) = parse_response(&self.head, &mut space, &limits, "GET") {
+            let names = ["set-cookie", "www-authenticate"].map(str::to_owned);
+            copy_fields(&mut fields, head.fields, &names);
+        }
+        fields
+    }
+
     /// Writes it for the client.
     pub(in crate::proxy::http) fn write(&self, out: &mut Vec<u8>, hop: &AnswerHop<'_>) {
         let mut space = FieldSpace::new();

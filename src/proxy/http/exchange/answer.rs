@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use crate::base::time;
 use crate::http::answer::{Answer, AnswerHop, RateLimit};
+use crate::http::forward::add_fields;
 use crate::net::ByteCounter as _;
 use crate::proxy::outcome::{Outcome, Reason, Side};
 use crate::traffic::Action as LimitAction;
 use crate::traffic::request_limits::QuotaLeft;
 
+use super::super::auth::Shown;
 use super::super::chunks::Body;
 use super::super::own::Own;
 use super::super::rule::Action;
@@ -41,6 +43,7 @@ impl Exchange<'_> {
                 rest.is_short(MOST_DROPPED) && !self.request.expects_continue
             });
         let (status, reason, side) = self.compose(own, keep_alive, &mut out);
+        self.add_auth_fields(own, &mut out);
         let sent = poll_fn(|cx| Poll::Ready(self.client.send(cx, &out))).await;
         self.record.answered(status);
         let head = out.windows(4).position(|end| end == b"\r\n\r\n").map_or(0, |end| end + 4);
@@ -59,6 +62,24 @@ impl Exchange<'_> {
             },
             Ok(()) => After::Close,
             Err(_) => After::Ended(gone),
+        }
+    }
+
+    /// Adds the auth service's headers for the client to a local response. A session cookie that
+    /// was just rotated is valid only if it arrives, whatever became of the request.
+    fn add_auth_fields(&self, own: Own, response: &mut Vec<u8>) {
+        match self.request.shown.as_deref() {
+            Some(Shown::Passed(fields)) if !fields.is_empty() => {
+                add_fields(response, fields);
+                // Error responses already have `no-store`.
+                if own == Own::OfRoute {
+                    add_fields(response, b"Cache-Control: private\r\n");
+                }
+            }
+            Some(Shown::Refused(refusal)) if self.refusal_of_call(&own).is_some() => {
+                add_fields(response, &refusal.login_fields());
+            }
+            _ => {}
         }
     }
 
