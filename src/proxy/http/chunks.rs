@@ -44,6 +44,11 @@ impl Chunks {
         let body = ChunkedBody::new(output).with_metadata();
         Chunks { body, left: u64::MAX, framing: 0, call: Some(call.status.clone()), edits: None }
     }
+
+    /// See [`ChunkedBody::with_max_header`].
+    pub(super) fn with_max_header(self, max_header: usize) -> Self {
+        Chunks { body: self.body.with_max_header(max_header), ..self }
+    }
 }
 
 impl BodyFilter for Chunks {

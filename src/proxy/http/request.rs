@@ -253,7 +253,8 @@ impl Reader<'_> {
             Framing::Chunked => {
                 let route = request.route.as_ref();
                 let edits = route.map(|route| Arc::clone(&route.request_edits.edits));
-                Some(Body::filtered(Chunks::of_request(max_body, edits)))
+                let chunks = Chunks::of_request(max_body, edits);
+                Some(Body::filtered(chunks.with_max_header(self.http.options.max_header)))
             }
         };
         let Some(mut body) = body else { return 0 };

@@ -88,3 +88,34 @@ async fn a_health_check_accepts_the_largest_response_headers() {
     let status = proxy.snapshot.current().rules[0].pool.snapshot().backends.remove(0);
     assert_eq!(status.state, BackendState::Up, "{}", status.last_check);
 }
+
+#[tokio::test]
+async fn the_limit_on_trailers_is_raised_but_never_lowered() {
+    for (max_header, size) in [(44, 40), (2, 30)] {
+        // HTTP/2 applies the limit on request headers to request trailers too.
+        let protocols = if max_header > 32 { &PROTOCOLS[..] } else { &PROTOCOLS[..1] };
+        for protocol in protocols {
+            let backend = Played::new().await;
+            let proxies = chain(backend.address, *protocol, max_header).await;
+            let body =
+                format!("Transfer-Encoding: chunked\r\n\r\n1\r\nx\r\n0\r\n{}\r\n", padding(size));
+            let mut client = Client::of(&proxies[0]).await;
+            client.send(&format!("PUT / HTTP/1.1\r\nHost: a\r\nTE: trailers\r\n{body}")).await;
+            let mut upstream = backend.accept().await;
+            assert!(upstream.until("p\r\n\r\n").await.contains(&padding(size)));
+            upstream.send(&format!("HTTP/1.1 200 OK\r\n{body}")).await;
+            assert!(client.until("p\r\n\r\n").await.contains(&padding(size)));
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_limit_on_auth_service_responses_is_raised_but_never_lowered() {
+    let backend = Backend::answering(|_| ok("")).await;
+    for (max_header, size, expected) in [(44, 40, 200), (32, 40, 503), (2, 30, 200)] {
+        let service = Backend::answering(move |_| padded_response(size)).await;
+        let plan = auth::guarded(&[backend.address], auth::by(auth::forward(service.address)));
+        let proxy = Proxy::of(with_max_header(plan, max_header)).await;
+        assert_eq!(status(&proxy, GET).await, expected, "{max_header} KiB");
+    }
+}

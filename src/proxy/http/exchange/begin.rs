@@ -306,10 +306,11 @@ impl Exchange<'_> {
                     Framing::Chunked => Output::Chunks,
                     _ => Output::Content,
                 };
-                Some(Body::filtered(match &self.request.grpc {
+                let chunks = match &self.request.grpc {
                     Some(call) => Chunks::answering(call, output),
                     None => Chunks::new(output, None),
-                }))
+                };
+                Some(Body::filtered(chunks.with_max_header(limits.head)))
             }
         };
         let mut used = length;
