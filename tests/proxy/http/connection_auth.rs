@@ -357,3 +357,20 @@ async fn private_connections_count_toward_the_backend_connection_limit() {
     site.has_open_connections(2).await;
     assert_eq!(get(&mut clients[0], "").await, "anonymous");
 }
+
+#[tokio::test]
+async fn a_login_at_an_auth_service_admits_only_its_client() {
+    let (a, b) = (Site::start().await, Site::start().await);
+    let backend = Backend::answering(|_| ok("mailbox of alice")).await;
+    let mut forward = auth::forward(a.address);
+    forward.pool.backends.push(b.address.into());
+    let proxy = Proxy::of(auth::guarded(&[backend.address], auth::by(forward))).await;
+    let mut alice = log_in(&proxy, "NTLM", "alice").await;
+    assert_strangers_are_anonymous(&proxy).await;
+    for _ in 0..4 {
+        assert_eq!(get(&mut alice, "").await, "mailbox of alice");
+    }
+    drop(alice);
+    a.has_open_connections(0).await;
+    b.has_open_connections(0).await;
+}

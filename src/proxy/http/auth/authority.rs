@@ -10,6 +10,7 @@ use tokio::time::timeout_at;
 use crate::base::{ClientAddr, time};
 use crate::http::answer::{AnswerHop, tells_of_content};
 use crate::http::chunked::Output;
+use crate::http::connection_auth::{has_credentials, is_challenge};
 use crate::http::field_name::same;
 use crate::http::forward::{ResponseHop, copy_fields, without_conditions, write_response};
 use crate::http::head::{FieldSpace, HeadLimits};
@@ -17,8 +18,12 @@ use crate::http::message::Framing;
 use crate::http::response::{clarify, parse_response};
 use crate::net::body::BodyFilter as _;
 use crate::proxy::auth_plan::ForwardPlan;
+use crate::proxy::outcome::{Outcome, Reason};
 use crate::proxy::worker_context::WorkerContext;
-use crate::upstream::{Choice, Found, Lease, Pool, Reached, Waiting, Wanted};
+use crate::upstream::{
+    Choice, Found, Lease, Owner, Pool, PrivateConnections, PrivateScope, Reached, Waiting,
+    WaitingDialError, Wanted,
+};
 
 use super::super::chunks::Chunks;
 
@@ -53,31 +58,64 @@ pub(in crate::proxy::http) struct Refusal {
 /// Why an authority has not answered, as the log has it.
 pub(in crate::proxy::http) type Fault = &'static str;
 
+/// The request that is being authorized, as far as connections to the auth service depend on it.
+#[derive(Clone, Copy)]
+pub(in crate::proxy::http) struct Requester<'r> {
+    pub(in crate::proxy::http) client: ClientAddr,
+    /// The private connections of its client connection.
+    pub(in crate::proxy::http) private: &'r PrivateConnections,
+    /// The limits on the auth service's response.
+    pub(in crate::proxy::http) limits: HeadLimits,
+}
+
+impl Requester<'_> {
+    fn owner(&self) -> Owner {
+        Owner { client: self.client.ip(), is_auth_service: true }
+    }
+}
+
 /// Asks an authority of `pool`, `until` then at the latest. Asking twice does no harm, so where one fails
 /// that takes connections, another one is asked.
 pub(in crate::proxy::http) async fn ask(
     worker: &WorkerContext,
     (plan, pool): (&ForwardPlan, &Arc<Pool>),
-    client: ClientAddr,
+    requester: Requester<'_>,
     question: &[u8],
     until: Instant,
 ) -> Result<Verdict, Fault> {
     let asking = async {
+        let private =
+            requester
+                .private
+                .scope_for(requester.owner(), has_credentials(question), || std::iter::once(pool));
+        let private = private.as_deref();
+        let kept = private.and_then(|private| private.backend.as_ref());
         let mut unconditional = None;
         let (mut tried, mut reuse, mut fault) = (Vec::new(), true, "auth_unavailable");
         while tried.len() < MOST_TRIES {
-            let choice = Choice { tried: &tried, ..Choice::of(client) };
-            let find = |lease: &Lease, now| match reuse {
-                true => worker.http.lock().connections.find(pool, lease, now, Wanted::default()),
-                false => Found::Nothing,
+            let choice = Choice { tried: &tried, kept, ..Choice::of(requester.client) };
+            let find = |lease: &Lease, now| match private {
+                Some(private) => private.find(pool, lease, now, false),
+                None if reuse => {
+                    worker.http.lock().connections.find(pool, lease, now, Wanted::default())
+                }
+                None => Found::Nothing,
             };
             let reached = pool
                 .reach(choice, &[], Waiting::default(), time::now(), find, &mut Vec::new())
                 .await;
-            let Ok(reached) = reached else { break };
+            let reached = match reached {
+                Ok(reached) => reached,
+                Err(WaitingDialError::Failed(error))
+                    if Outcome::from(&error).reason == Reason::NoLocalPort =>
+                {
+                    return Err(Reason::NoLocalPort.label());
+                }
+                Err(_) => break,
+            };
             let (reused, address) = (reached.reused, reached.lease.address().0);
             let sent = unconditional.as_deref().unwrap_or(question);
-            match converse(worker, plan, reached, sent).await {
+            match converse(worker, plan, (requester, private), reached, sent).await {
                 // The client's conditions are about the backend's resource, not about this response.
                 Ok(Verdict::Refuse(refusal)) if matches!(refusal.status, 304 | 412 | 416) => {
                     match without_conditions(sent) {
@@ -102,10 +140,18 @@ pub(in crate::proxy::http) async fn ask(
 async fn converse(
     worker: &WorkerContext,
     plan: &ForwardPlan,
+    (requester, private): (Requester<'_>, Option<&PrivateScope>),
     Reached { mut stream, lease, reused, .. }: Reached,
     question: &[u8],
 ) -> Result<Verdict, Fault> {
-    let mut reading = Reading { plan, verdict: None, body: Body::None, rest: 0 };
+    let mut reading = Reading {
+        plan,
+        limits: requester.limits,
+        verdict: None,
+        body: Body::None,
+        rest: 0,
+        names_scheme: false,
+    };
     let (mut sent, mut spoken) = (false, false);
     let done = poll_fn(|cx| {
         if !std::mem::replace(&mut sent, true) {
@@ -137,7 +183,17 @@ async fn converse(
         && stream.is_quiet(false)
         && let Some((stream, _)) = stream.into_connection()
     {
-        worker.http.lock().connections.idle.put(lease, stream, time::now(), reading.rest);
+        let (now, rest) = (time::now(), reading.rest);
+        let is_challenged =
+            reading.names_scheme && matches!(reading.verdict, Some(Verdict::Refuse(_)));
+        match private {
+            Some(private) => private.put(lease, stream, (now, rest), is_challenged),
+            None if reading.names_scheme => {
+                let private = requester.private.scope(requester.owner());
+                private.put(lease, stream, (now, rest), is_challenged);
+            }
+            None => worker.http.lock().connections.idle.put(lease, stream, now, rest),
+        }
     }
     reading.verdict.ok_or("auth_bad_answer")
 }
@@ -145,11 +201,14 @@ async fn converse(
 /// An answer that is being read.
 struct Reading<'p> {
     plan: &'p ForwardPlan,
+    limits: HeadLimits,
     /// `None`: its head has not come yet.
     verdict: Option<Verdict>,
     body: Body,
     /// Seconds within which the connection may serve another question; 0: it may not.
     rest: u8,
+    /// The response names a connection-bound authentication scheme.
+    names_scheme: bool,
 }
 
 enum Body {
@@ -207,7 +266,7 @@ impl Reading<'_> {
 
     fn take_head(&mut self, bytes: &mut [u8]) -> (usize, Step) {
         let mut space = FieldSpace::new();
-        let head = match parse_response(bytes, &mut space, &HeadLimits::default(), "GET") {
+        let head = match parse_response(bytes, &mut space, &self.limits, "GET") {
             Ok(None) => return (0, Step::More),
             Ok(Some(head)) if head.status == 101 => return (bytes.len(), Step::Broken),
             Ok(Some(head)) if head.status < 200 => return (head.length, Step::More),
@@ -221,10 +280,13 @@ impl Reading<'_> {
         };
         let passes = (200..300).contains(&head.status);
         self.rest = head.rest;
+        self.names_scheme = head.fields.iter().any(is_challenge);
         self.body = match head.body {
             Framing::None => Body::None,
             Framing::Length(length) => Body::Length(length),
-            Framing::Chunked => Body::Chunked(Chunks::new(Output::Content, None)),
+            Framing::Chunked => {
+                Body::Chunked(Chunks::new(Output::Content, None).with_max_header(self.limits.head))
+            }
             Framing::UntilClose => Body::UntilClose,
         };
         self.verdict = Some(if passes {

@@ -23,7 +23,7 @@ use crate::http::overrides;
 use crate::proxy::auth_plan::{AuthMethod, AuthPlan};
 use crate::upstream::{Pool, PoolPlan};
 
-pub(super) use authority::{Refusal, Verdict, ask};
+pub(super) use authority::{Refusal, Requester, Verdict, ask};
 pub(super) use basic::{BasicAuth, Judgement};
 pub use threads::PasswordThreads;
 

@@ -8,8 +8,9 @@ use crate::proxy::outcome::Side;
 
 use crate::http::answer::{Answer, AnswerHop};
 use crate::http::forward::add_fields;
+use crate::http::head::HeadLimits;
 
-use super::super::auth::{Judgement, Method, Shown, Verdict, ask};
+use super::super::auth::{Judgement, Method, Requester, Shown, Verdict, ask};
 use super::super::own::Own;
 use super::super::rule::Route;
 use super::{After, Exchange};
@@ -73,7 +74,12 @@ impl Exchange<'_> {
                 let end = (!whole.is_zero()).then(|| self.request.began + whole);
                 let until = end.map_or(now + plan.timeout, |end| end.min(now + plan.timeout));
                 let watch = self.client.watch();
-                let asking = ask(worker, (plan, pool), self.request.client, &question, until);
+                let requester = Requester {
+                    client: self.request.client,
+                    private: &self.facts.private,
+                    limits: HeadLimits::for_responses(self.http.options.max_header),
+                };
+                let asking = ask(worker, (plan, pool), requester, &question, until);
                 match watch.unless_gone(asking).await {
                     Some(Ok(Verdict::Pass { to_backend, to_client, user })) => {
                         add_fields(&mut self.request.outgoing, &to_backend);
