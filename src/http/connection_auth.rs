@@ -25,6 +25,13 @@ pub fn is_challenge(field: &Field<'_>) -> bool {
     (is("www-authenticate") || is("proxy-authenticate")) && names_scheme(field.value)
 }
 
+/// Whether a hop-by-hop header is forwarded anyway because it is part of a connection-bound login at
+/// a proxy behind this one (RFC 9110, section 11.7).
+pub fn is_proxy_login(field: &Field<'_>) -> bool {
+    let is = |name: &str| field.name.eq_ignore_ascii_case(name);
+    (is("proxy-authorization") || is("proxy-authenticate")) && names_scheme(field.value)
+}
+
 /// Whether a serialized request carries connection-bound credentials. It takes the request as the
 /// backend receives it, because header edits and auth services can add or remove credentials.
 pub fn has_credentials(request: &[u8]) -> bool {

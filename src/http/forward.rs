@@ -5,6 +5,7 @@
 //! was written, in its order. Both ways are one walk over the fields, without allocation.
 
 use super::client::Origin;
+use super::connection_auth::is_proxy_login;
 use super::cookie::{self, CookieFilter};
 use super::edits::{Edits, Values};
 use super::encode;
@@ -170,8 +171,8 @@ pub fn write_request(out: &mut Vec<u8>, head: &RequestHead<'_>, hop: &RequestHop
             | Role::TransferEncoding
             | Role::Upgrade
             | Role::Expect
-            | Role::Alias
-            | Role::HopByHop => false,
+            | Role::Alias => false,
+            Role::HopByHop => is_proxy_login(field) && !named.has(place),
         };
         if passes && !edits.replaces(field.name) {
             write_field(out, field, hop.hidden_cookies);

@@ -1,5 +1,6 @@
 //! The way back: answers of a backend for a client.
 
+use super::super::connection_auth::is_proxy_login;
 use super::super::edits::{Edits, Values};
 use super::super::encode;
 use super::super::field_name::Role;
@@ -68,6 +69,7 @@ pub fn write_response(out: &mut Vec<u8>, head: &ResponseHead<'_>, hop: &Response
                 false
             }
             Role::Trailer => framing == Framing::Chunked,
+            Role::HopByHop => is_proxy_login(field) && !named.has(place),
             Role::Via => !hop.via || interim,
             // A backend is believed: whatever else it says of the answer passes.
             _ => !role.is_connection_specific() && !named.has(place),

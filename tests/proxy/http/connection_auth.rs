@@ -374,3 +374,17 @@ async fn a_login_at_an_auth_service_admits_only_its_client() {
     a.has_open_connections(0).await;
     b.has_open_connections(0).await;
 }
+
+#[tokio::test]
+async fn a_login_with_proxy_authorization_works_and_is_private() {
+    let (a, b) = (Site::start().await, Site::start().await);
+    let proxy = Proxy::of(http_plan(&[a.address, b.address])).await;
+    let mut alice = Client::of(&proxy).await;
+    let challenge = alice
+        .ask("GET /proxy HTTP/1.1\r\nHost: a\r\nProxy-Authorization: NTLM hello\r\n\r\n")
+        .await;
+    assert!(challenge.contains("\r\nProxy-Authenticate: NTLM nonce\r\n"), "{challenge}");
+    assert!(!challenge.contains("Basic"), "other schemes stay hop-by-hop: {challenge}");
+    assert_eq!(get(&mut alice, "Proxy-Authorization: NTLM alice\r\n").await, "mailbox of alice");
+    assert_strangers_are_anonymous(&proxy).await;
+}
