@@ -115,3 +115,27 @@ impl WorkerConnections {
         self.shared.prune(now);
     }
 }
+
+impl PrivateScope {
+    /// The owner's connection to the backend of `lease`, or else how to open one. `needs_http2`
+    /// applies to `backend_protocol: auto`, which otherwise uses HTTP/1.1 because IIS rejects
+    /// connection-bound authentication over HTTP/2.
+    pub(crate) fn find(
+        &self,
+        pool: &Pool,
+        lease: &Lease,
+        now: Instant,
+        needs_http2: bool,
+    ) -> Found {
+        let protocol = pool.plan().protocol;
+        let may_use_http2 = match protocol {
+            BackendProtocol::Auto => needs_http2,
+            protocol => protocol == BackendProtocol::Http2,
+        };
+        match self.take(lease, now, protocol, may_use_http2) {
+            Some(stream) => Found::Ready { stream, reused: true },
+            None if may_use_http2 => Found::Private(Box::new(self.clone())),
+            None => Found::NothingByHttp1,
+        }
+    }
+}

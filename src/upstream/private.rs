@@ -14,14 +14,13 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::backend::{BackendCounters, Lease};
-use super::connections::Found;
 use super::idle::IdleStream;
 use super::kept::KeptBackend;
 use super::plan::BackendProtocol;
 use super::pool::Pool;
 use crate::net::h2::SharedConnection;
 use crate::net::tls::OriginatePlan;
-use crate::net::{MaybeTlsStream, SharedStream};
+use crate::net::{MaybeTlsStream, MessageStream, SharedStream};
 
 /// Maximum number of private connections kept per client connection. Beyond it, the least recently
 /// used one is closed.
@@ -109,21 +108,16 @@ impl PrivateConnections {
 }
 
 impl PrivateScope {
-    /// The owner's connection to the backend of `lease`, or else how to open one. `needs_http2`
-    /// applies to `backend_protocol: auto`, which otherwise uses HTTP/1.1 because IIS rejects
-    /// connection-bound authentication over HTTP/2.
-    pub(crate) fn find(
+    /// Takes the owner's connection to the backend of `lease`, or a stream of it. The pool's
+    /// `protocol` and `may_use_http2` select the HTTP versions that are acceptable.
+    pub(super) fn take(
         &self,
-        pool: &Pool,
         lease: &Lease,
         now: Instant,
-        needs_http2: bool,
-    ) -> Found {
-        let (destination, protocol) = (Destination::of(lease), pool.plan().protocol);
-        let may_use_http2 = match protocol {
-            BackendProtocol::Auto => needs_http2,
-            protocol => protocol == BackendProtocol::Http2,
-        };
+        protocol: BackendProtocol,
+        may_use_http2: bool,
+    ) -> Option<MessageStream> {
+        let destination = Destination::of(lease);
         let is_usable = |entry: &Entry| {
             let fits = match &entry.connection {
                 Connection::Http1(..) => protocol != BackendProtocol::Http2,
@@ -141,7 +135,7 @@ impl PrivateScope {
                     if let Some(mut stream) = stream.take(&counters)
                         && stream.is_quiet(true)
                     {
-                        return Found::Ready { stream: stream.into(), reused: true };
+                        return Some(stream.into());
                     }
                 }
                 Connection::Http2(mut connection) => {
@@ -149,15 +143,12 @@ impl PrivateScope {
                     if let Some(stream) = connection.take_stream() {
                         entries.push(Entry { connection: Connection::Http2(connection), ..entry });
                         let stream: Box<dyn SharedStream> = Box::new(stream);
-                        return Found::Ready { stream: stream.into(), reused: true };
+                        return Some(stream.into());
                     }
                 }
             }
         }
-        match may_use_http2 {
-            true => Found::Private(Box::new(self.clone())),
-            false => Found::NothingByHttp1,
-        }
+        None
     }
 
     /// Stores an HTTP/1.1 connection after a complete exchange, and releases `lease`. `rest` is the
