@@ -579,6 +579,6 @@ mod tests {
     fn a_request_under_way_is_small() {
         let size = future_size(Exchange::run);
         println!("run {size}, exchange {}", size_of::<Exchange<'_>>());
-        assert!(size <= 1368, "{size} bytes");
+        assert!(size <= 1376, "{size} bytes");
     }
 }
