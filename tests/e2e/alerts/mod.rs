@@ -54,6 +54,7 @@ scenarios! {
     traffic::grpc_calls_fail [CURL] => [r#"TidegateRequestsFail{rule="grpc"}"#];
     traffic::backend_restarts_in_a_loop [] => [r#"TidegateBackendFlaps{rule="tcp"}"#];
     traffic::tcp_rule_runs_out_of_ports [Need::Root, IP] => ["TidegateNoLocalPort"];
+    traffic::http_rule_runs_out_of_ports [Need::Root, IP] => ["TidegateNoLocalPort"];
     traffic::clients_overflow_the_limit_table [] => [r#"TidegateLimitTableFull{rule="http/app"}"#];
 
     node::only_node_dies [] => [r#"TidegateNoNode{job="tidegate"}"#];

@@ -110,6 +110,10 @@ pub(super) fn tcp_rule_runs_out_of_ports() -> Replay {
     isolated(|| run_out_of_ports("tcp"))
 }
 
+pub(super) fn http_rule_runs_out_of_ports() -> Replay {
+    isolated(|| run_out_of_ports("http"))
+}
+
 fn run_out_of_ports(protocol: &str) -> Replay {
     let backend = TcpListener::bind("127.0.0.1:0").unwrap();
     let (listen, at) = (loopback(), backend.local_addr().unwrap());
