@@ -617,6 +617,14 @@ fn without_a_file_the_way_to_one_is_said_and_that_one_is_good() {
 }
 
 #[test]
+fn a_syslog_url_is_explained_although_its_directory_is_missing() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = "access_log: udp://logs:514\nrules: [{ listen: 1, backends: [\"a:1\"] }]";
+    let (code, said, _) = typed("check -", dir.path(), file);
+    assert!(code == Some(1) && said.contains("not a supported log destination"), "{said}");
+}
+
+#[test]
 fn a_first_file_may_be_printed_and_an_url_is_answered_by_what_to_type() {
     let dir = tempfile::tempdir().unwrap();
     let (code, file, error) = typed("init - --backend 127.0.0.1:1", dir.path(), "");

@@ -29,6 +29,10 @@ pub fn check(path: &Path, user: Option<&str>) -> ExitCode {
         Ok(loaded) => {
             let unwritable = unwritable(&loaded.plan, user);
             if !unwritable.is_empty() {
+                // A warning may name the cause, such as a syslog URL that is used as a path.
+                for warning in &loaded.warnings {
+                    let _ = writeln!(out, "warning: {}", warning.in_file(&file));
+                }
                 for what in unwritable {
                     let _ = writeln!(out, "{file}: {what}");
                 }
