@@ -1,45 +1,45 @@
-# The habits of this project; `make` lists them.
+# Common development tasks. Run `make` to list them.
 
 .DEFAULT_GOAL := help
 .PHONY: help build test check demo up down kill lint bench fuzz package install
 
 compose := $(shell command -v docker-compose || echo docker compose)
 
-help: ## this list
+help: ## List the targets
 	@sed -n 's/^\([a-z]*\):.*## /\1|/p' $(MAKEFILE_LIST) | while IFS='|' read -r name what; do printf '  make %-9s %s\n' "$$name" "$$what"; done
 
-build: ## the program, in target/release
+build: ## Build target/release/tidegate
 	cargo build --release --locked
 
-test: ## all tests that need nothing but the toolchain
+test: ## Run all tests that need only the Rust toolchain
 	cargo test
 
-check: ## a configuration: make check FILE=lb.yaml
-	cargo run --release --locked -- check $(or $(FILE),cluster-configs/single.yaml)
+check: ## Validate a configuration: make check FILE=lb.yaml
+	cargo run --locked -- check $(or $(FILE),cluster-configs/single.yaml)
 
-demo: ## three nodes and three backends on this machine, in one process
-	cargo run --release --locked -- demo
+demo: ## Run three nodes and three backends on this host, in one process
+	cargo run --locked -- demo
 
-up: ## the same in containers
+up: ## Start three nodes and three backends in containers
 	$(compose) up --build --detach
 
-down: ## ends them
+down: ## Stop the containers
 	$(compose) down
 
-kill: ## load on the cluster, one node killed, what clients saw
+kill: ## Kill a node of the container cluster under load and report what clients saw
 	deploy/kill-a-node
 
-lint: ## what CI asks of the sources: format, clippy, docs
+lint: ## Check formatting, clippy and rustdoc as CI does
 	.ci/run fmt clippy doc
 
-bench: ## cost per decision; beside HAProxy and nginx: make bench NAME=peers
+bench: ## Benchmark limiter decisions; to compare with HAProxy and nginx: make bench NAME=peers
 	cargo bench --bench $(or $(NAME),decision)
 
-fuzz: ## each target for a minute, or SECONDS=…
-	FUZZ_SECONDS=$(or $(SECONDS),60) .ci/run fuzzers fuzz
+fuzz: ## Fuzz each target for 60 seconds, or for SECONDS=N
+	tests/fuzz/run $(or $(SECONDS),60)
 
-package: ## what is published: make package KIND=deb, tar or image
+package: ## Build a release artifact: make package KIND=deb, tar or image
 	deploy/package $(or $(KIND),deb)
 
-install: ## the program into cargo's path
+install: ## Install the binary into Cargo's bin directory
 	cargo install --locked --path .

@@ -1,13 +1,15 @@
-# tidegate in an image of nothing but its own static binary, and the certificate authorities that Debian trusts.
+# An image that contains only the static tidegate binary and Debian's CA certificates.
 #
 #   docker build -f deploy/Dockerfile -t tidegate:local .
 #
-# Written for the classic builder and for BuildKit alike: no cache mounts, no syntax line.
+# `--build-arg BUILD_PROFILE=release` builds faster, without LTO and profile-guided optimization.
+# The file works with both the classic builder and BuildKit, so it uses no cache mounts and no syntax line.
 
 FROM rust:1.95-slim-bookworm AS builder
+ARG BUILD_PROFILE=dist
 WORKDIR /build
 
-# The dependencies alone, over an empty program: this layer is built again only when the lock file changes.
+# Build the dependencies with an empty program, so that this layer stays cached when only the sources change.
 COPY Cargo.toml Cargo.lock ./
 COPY deploy/build-static deploy/
 COPY deploy/profile deploy/profile
@@ -16,9 +18,10 @@ RUN mkdir src \
     && echo 'fn main() {}' > src/main.rs \
     && deploy/build-static
 
-# The program: static, because the last stage has no loader and no libc. Its files may be older than the empty ones above, so they are touched.
+# The binary is static because the final stage has no loader and no libc.
+# The sources may be older than the placeholders above, so touch them to force a rebuild.
 COPY src src
-# The manual that the dashboard links to.
+# The built-in manual.
 COPY docs/*.md docs/
 RUN touch src/lib.rs src/main.rs \
     && cp "$(deploy/build-static)" /tidegate
@@ -31,17 +34,16 @@ LABEL org.opencontainers.image.title="tidegate" \
       org.opencontainers.image.version="$VERSION"
 COPY --from=builder /tidegate /tidegate
 
-# By these `backend_tls` believes a backend unless told otherwise. They are as old as the builder's image: build anew
-# now and then, or mount newer ones over them.
+# The default trust store for `backend_tls`. It is as old as the builder image, so rebuild regularly or mount a newer one.
 COPY --from=builder /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
 
-# Nobody in particular: no name is needed, there is no /etc/passwd.
+# An unprivileged numeric user, because the image has no /etc/passwd.
 USER 65532:65532
 
-# Traffic; gossip; the admin listener (loopback unless told otherwise, so not published).
+# Traffic and gossip. The admin listener binds to loopback by default and is not exposed.
 EXPOSE 8080/tcp 9090/udp 9090/tcp
 
-# Asks the admin listener inside the container.
+# Queries the admin listener inside the container.
 HEALTHCHECK --interval=5s --timeout=3s --start-period=10s --retries=3 CMD ["/tidegate", "health"]
 
 ENTRYPOINT ["/tidegate"]
