@@ -9,10 +9,14 @@ use serde_json::Value;
 use crate::harness::host::Host;
 use crate::harness::load::{self, Load};
 use crate::harness::node::{self, SOON};
-use crate::harness::{Need, binary, free_port, report, repository, run, try_run, turn, until};
+use crate::harness::{
+    Need, free_port, report, repository, run, static_binary, try_run, turn, until,
+};
 
-const NEEDS: [Need; 4] =
-    [Need::Root, Need::Docker, Need::StaticBinary, Need::Tool("iptables", "iptables")];
+/// The compose project and the image `tidegate:local` have fixed names.
+pub(crate) const LOCAL_IMAGE: Need = Need::Exclusive("tidegate:local");
+const NEEDS: [Need; 5] =
+    [Need::Root, Need::Docker, Need::StaticBinary, Need::Tool("iptables", "iptables"), LOCAL_IMAGE];
 
 const PROJECT: &str = "tidegate-e2e";
 const NODES: [&str; 3] = ["node1", "node2", "node3"];
@@ -110,7 +114,7 @@ impl Drop for Cluster {
 /// Around the static binary under test, as deploy/Dockerfile would make it.
 pub(crate) fn image() {
     let context = tempfile::tempdir().unwrap();
-    std::fs::copy(binary(), context.path().join("tidegate")).unwrap();
+    std::fs::copy(static_binary(), context.path().join("tidegate")).unwrap();
     let named = || run(Command::new("docker").args(["images", "-q", "tidegate:local"]), SOON);
     let before = named();
     run(

@@ -35,9 +35,11 @@ fn the_dockerfile_gives_a_small_image_that_runs_as_nobody_and_is_healthy() {
     let bases = repository().join("tests/e2e/base-images");
     run(&mut Command::new(&bases), Duration::from_secs(300));
     let start = std::time::Instant::now();
+    let profile = std::env::var("BUILD_PROFILE").unwrap_or_else(|_| "dist".into());
     run(
         Command::new("docker")
-            .args(["build", "--file", "deploy/Dockerfile", "--tag", IMAGE, "."])
+            .args(["build", "--build-arg", &format!("BUILD_PROFILE={profile}")])
+            .args(["--file", "deploy/Dockerfile", "--tag", IMAGE, "."])
             .current_dir(repository()),
         Duration::from_secs(1500),
     );
@@ -50,7 +52,7 @@ fn the_dockerfile_gives_a_small_image_that_runs_as_nobody_and_is_healthy() {
     let [on_disk, to_pull] = [size, packed].map(|bytes| bytes as f64 / 1e6);
     let took = start.elapsed();
     report(&format!(
-        "image: {to_pull:.1} MB to pull, {on_disk:.1} MB on disk, built in {took:.0?}"
+        "image ({profile}): {to_pull:.1} MB to pull, {on_disk:.1} MB on disk, built in {took:.0?}"
     ));
     assert!(packed < 15_000_000, "{packed} bytes");
     let user = docker(&["image", "inspect", "--format", "{{.Config.User}}", IMAGE], 20);

@@ -15,7 +15,7 @@ use scenarios::{Pattern, WEB};
 use crate::harness::host::Host;
 use crate::harness::load::Load;
 use crate::harness::trio::Trio;
-use crate::harness::{report, turn, until};
+use crate::harness::{Need, report, turn, until};
 
 const RATE: f64 = 300.0;
 const BURST: f64 = 30.0;
@@ -23,7 +23,7 @@ const BURST: f64 = 30.0;
 #[test]
 #[ignore = "starts processes and measures time: run with cargo test --test e2e -- --ignored"]
 fn three_nodes_admit_together_what_the_limit_says() {
-    let Some(_turn) = turn(&[]) else { return };
+    let Some(_turn) = turn(&[Need::IdleHost]) else { return };
     let limit = format!("rate_limit: {{ requests_per_second: {RATE}, burst: {BURST} }}");
     let trio = Trio::start(&[&limit]);
     let targets: Vec<_> = trio.web.iter().map(|web| (Host::here(), *web)).collect();
@@ -69,7 +69,7 @@ fn three_nodes_admit_together_what_the_limit_says() {
 #[test]
 #[ignore = "starts processes and measures time: run with cargo test --test e2e -- --ignored"]
 fn a_limit_of_the_node_is_each_nodes_own() {
-    let Some(_turn) = turn(&[]) else { return };
+    let Some(_turn) = turn(&[Need::IdleHost]) else { return };
     let trio = Trio::start(&["rate_limit: { requests_per_second: 50, burst: 10, scope: node }"]);
     let targets: Vec<_> = trio.web.iter().map(|web| (Host::here(), *web)).collect();
     let start = Instant::now();

@@ -14,9 +14,14 @@ use crate::harness::load::Load;
 use crate::harness::node::{Node, SOON};
 use crate::harness::{Need, binary, report, repository, run, try_run, turn, until};
 
-const NEEDS: [Need; 3] =
-    [Need::Root, Need::Tool("ip", "iproute2"), Need::Tool("iptables", "iptables")];
+const NEEDS: [Need; 4] = [
+    Need::Root,
+    Need::Tool("ip", "iproute2"),
+    Need::Tool("iptables", "iptables"),
+    Need::Exclusive(BRIDGE),
+];
 
+/// The namespace of the bridge, and the prefix of the hosts' namespaces.
 const BRIDGE: &str = "tge2e-lan";
 /// A killed or cut-off node is shown as failed within this.
 const DETECTED: Duration = Duration::from_secs(5);
@@ -42,7 +47,7 @@ impl Lan {
 
     /// A new host 10.0.0.`last`, with loopback and one link.
     fn host(&mut self, last: u8) -> Host {
-        let name = format!("tge2e-{last}");
+        let name = format!("{BRIDGE}-{last}");
         let (near, far) = (format!("tge2e{last}"), format!("port{last}"));
         ip(&["netns", "add", &name]);
         self.hosts.push(name.clone());
@@ -62,7 +67,7 @@ impl Lan {
     fn clear(&self) {
         let listed = run(Command::new("ip").args(["netns", "list"]), SOON);
         let names = listed.lines().filter_map(|line| line.split_whitespace().next());
-        for name in names.filter(|name| name.starts_with("tge2e-")) {
+        for name in names.filter(|name| name.starts_with(BRIDGE)) {
             ip(&["netns", "delete", name]);
         }
     }
@@ -194,10 +199,10 @@ fn a_first_node_with_several_addresses_is_found_at_the_one_that_the_second_came_
     let Some(_turn) = turn(&NEEDS) else { return };
     let mut lan = Lan::new();
     let host = lan.host(1);
-    ip(&["-n", "tge2e-1", "link", "add", "other0", "type", "veth", "peer", "name", "other1"]);
-    ip(&["-n", "tge2e-1", "address", "add", "192.168.56.1/24", "dev", "other0"]);
-    ip(&["-n", "tge2e-1", "link", "set", "other0", "up"]);
-    ip(&["-n", "tge2e-1", "link", "set", "other1", "up"]);
+    ip(&["-n", "tge2e-lan-1", "link", "add", "other0", "type", "veth", "peer", "name", "other1"]);
+    ip(&["-n", "tge2e-lan-1", "address", "add", "192.168.56.1/24", "dev", "other0"]);
+    ip(&["-n", "tge2e-lan-1", "link", "set", "other0", "up"]);
+    ip(&["-n", "tge2e-lan-1", "link", "set", "other1", "up"]);
     let file = written(&host, &["--cluster", "--node-name", "lb1"]);
     let first = Node::start(host, "lb1", &file);
     first.wait_ready();

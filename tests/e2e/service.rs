@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use crate::harness::{Need, binary, manual, repository, run, try_run, turn, until};
+use crate::harness::{Need, manual, repository, run, static_binary, try_run, turn, until};
 use crate::pages::blocks;
 
 const IMAGE: &str = "tidegate-e2e:systemd";
@@ -92,7 +92,7 @@ impl Drop for Machine {
 /// Makes a package around the program under test, and says where it is.
 fn package(kind: &str) -> PathBuf {
     let mut make = Command::new(repository().join("deploy/package"));
-    let said = run(make.arg(kind).env("TIDEGATE_BIN", binary()), Duration::from_secs(120));
+    let said = run(make.arg(kind).env("TIDEGATE_BIN", static_binary()), Duration::from_secs(120));
     PathBuf::from(said.trim())
 }
 

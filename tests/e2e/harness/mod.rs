@@ -1,5 +1,5 @@
-//! What every test stands on: whose turn it is, what the machine lacks, waiting for a state with a
-//! deadline, and running a tool with one.
+//! Shared by all end-to-end tests: requirements, scheduling, polling for a state, and running tools
+//! with a deadline.
 
 pub(crate) mod backend;
 pub(crate) mod certs;
@@ -8,6 +8,7 @@ pub(crate) mod line;
 pub(crate) mod load;
 pub(crate) mod node;
 pub(crate) mod openssl;
+mod schedule;
 pub(crate) mod server;
 pub(crate) mod terminal;
 pub(crate) mod tls_client;
@@ -16,9 +17,10 @@ pub(crate) mod trio;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
+
+use schedule::{Lane, Turn};
 
 pub(crate) use crate::ports::free_port;
 
@@ -27,6 +29,12 @@ pub(crate) fn binary() -> PathBuf {
     let named = std::env::var_os("TIDEGATE_BIN").map(PathBuf::from);
     let path = named.unwrap_or_else(|| PathBuf::from(env!("CARGO_BIN_EXE_tidegate")));
     std::path::absolute(&path).unwrap_or(path)
+}
+
+/// The binary for containers and packages: `TIDEGATE_STATIC_BIN`, or else [`binary`].
+pub(crate) fn static_binary() -> PathBuf {
+    let Some(path) = std::env::var_os("TIDEGATE_STATIC_BIN") else { return binary() };
+    std::path::absolute(&path).unwrap_or_else(|_| path.into())
 }
 
 /// The repository.
@@ -52,11 +60,23 @@ pub(crate) enum Need {
     Tool(&'static str, &'static str),
     /// A docker daemon that answers.
     Docker,
-    /// A program under test that runs in an image from scratch.
+    /// A [`static_binary`] that runs in an image without a loader.
     StaticBinary,
+    /// Exclusive use of a named resource, such as a fixed container name. A test names at most one.
+    Exclusive(&'static str),
+    /// No other test running, because this one measures rates or CPU time.
+    IdleHost,
 }
 
 impl Need {
+    fn lane(self) -> Lane {
+        match self {
+            Need::Exclusive(resource) => Lane::Serial(resource),
+            Need::IdleHost => Lane::Alone,
+            _ => Lane::Shared,
+        }
+    }
+
     /// What to say when it is not there.
     fn lacking(self) -> Option<String> {
         match self {
@@ -75,11 +95,11 @@ impl Need {
                     .is_some_and(|output| output.status.success());
                 (!answers).then(|| "a docker daemon that answers `docker info`".into())
             }
-            Need::StaticBinary => (!is_static(&binary())).then(|| {
-                "a static binary in TIDEGATE_BIN (RUSTFLAGS=\"-C target-feature=+crt-static\" \
-                 cargo build --release --target x86_64-unknown-linux-gnu)"
+            Need::StaticBinary => (!is_static(&static_binary())).then(|| {
+                "a static binary in TIDEGATE_STATIC_BIN (`BUILD_PROFILE=ci deploy/build-static` builds one)"
                     .into()
             }),
+            Need::Exclusive(_) | Need::IdleHost => None,
         }
     }
 }
@@ -98,17 +118,13 @@ fn is_static(file: &Path) -> bool {
     elf.starts_with(b"\x7fELF\x02\x01") && headers().is_some_and(|kinds| !kinds.contains(&3))
 }
 
-/// Held while a test runs: they take turns.
-pub(crate) struct Turn(#[expect(dead_code, reason = "held")] MutexGuard<'static, ()>);
-
-/// Waits for the test's turn. `None`: something it needs is not here, which was said; with
-/// `TIDEGATE_E2E_REQUIRE=1` that is a failure.
+/// Blocks until the test may run. Returns `None` and reports the test as skipped if a requirement is
+/// missing; with `TIDEGATE_E2E_REQUIRE=1`, the test fails instead.
 pub(crate) fn turn(needs: &[Need]) -> Option<Turn> {
-    static TURNS: Mutex<()> = Mutex::new(());
-    let turn = TURNS.lock().unwrap_or_else(PoisonError::into_inner);
     let lacking: Vec<String> = needs.iter().filter_map(|need| need.lacking()).collect();
     if lacking.is_empty() {
-        return Some(Turn(turn));
+        let lane = needs.iter().map(|need| need.lane()).max();
+        return Some(Turn::wait(lane.unwrap_or(Lane::Shared)));
     }
     let name = thread::current().name().unwrap_or("test").to_owned();
     let what = format!("{name}: needs {}", lacking.join(", "));

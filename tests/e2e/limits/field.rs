@@ -20,8 +20,8 @@ use crate::harness::node::Node;
 use crate::harness::{Need, run, until};
 
 /// What a field needs.
-pub(crate) const NEEDS: [Need; 3] =
-    [Need::Root, Need::Tool("ip", "iproute2"), Need::Tool("iptables", "iptables")];
+pub(crate) const NEEDS: [Need; 4] =
+    [Need::Root, Need::Tool("ip", "iproute2"), Need::Tool("iptables", "iptables"), Need::IdleHost];
 
 /// Followed by the process's id, so that runs beside each other do not meet.
 const SPACE: &str = "tglimits-";

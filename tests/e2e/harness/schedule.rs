@@ -1,0 +1,136 @@
+//! Decides which tests may run at the same time.
+//!
+//! Most tests spend their time waiting, so several run in parallel. A test that uses a fixed name or
+//! a heavy tool runs one at a time with the others that use it. A test that measures rates runs alone,
+//! after all other waiting tests have finished.
+
+use std::collections::BTreeMap;
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+
+/// The number of tests in [`Lane::Shared`] that run in parallel.
+const MAX_SHARED: usize = 3;
+
+/// A class of tests with its own concurrency limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Lane {
+    /// Up to [`MAX_SHARED`] tests at a time.
+    Shared,
+    /// One test at a time for each named resource.
+    Serial(&'static str),
+    /// One test at a time, while no other lane has a running or waiting test.
+    Alone,
+}
+
+/// Permission to run a test. Dropping it lets the next test start.
+pub(crate) struct Turn(Lane);
+
+impl Turn {
+    /// Blocks until a test in `lane` may start.
+    pub(super) fn wait(lane: Lane) -> Turn {
+        let mut schedule = lock();
+        schedule.enqueue(lane);
+        while !schedule.try_start(lane) {
+            schedule = CHANGED.wait(schedule).unwrap_or_else(PoisonError::into_inner);
+        }
+        Turn(lane)
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        lock().finish(self.0);
+        CHANGED.notify_all();
+    }
+}
+
+static SCHEDULE: Mutex<Schedule> = Mutex::new(Schedule::new());
+static CHANGED: Condvar = Condvar::new();
+
+fn lock() -> MutexGuard<'static, Schedule> {
+    SCHEDULE.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[derive(Default)]
+struct Counts {
+    waiting: usize,
+    running: usize,
+}
+
+struct Schedule(BTreeMap<Lane, Counts>);
+
+impl Schedule {
+    const fn new() -> Schedule {
+        Schedule(BTreeMap::new())
+    }
+
+    fn enqueue(&mut self, lane: Lane) {
+        self.counts(lane).waiting += 1;
+    }
+
+    /// Starts a waiting test of `lane` if the limits allow it.
+    fn try_start(&mut self, lane: Lane) -> bool {
+        let allowed = self.counts(Lane::Alone).running == 0
+            && match lane {
+                Lane::Shared => self.counts(lane).running < MAX_SHARED,
+                Lane::Serial(_) => self.counts(lane).running == 0,
+                Lane::Alone => (self.0.iter())
+                    .all(|(other, counts)| *other == lane || counts.waiting + counts.running == 0),
+            };
+        if allowed {
+            let counts = self.counts(lane);
+            counts.waiting -= 1;
+            counts.running += 1;
+        }
+        allowed
+    }
+
+    fn finish(&mut self, lane: Lane) {
+        self.counts(lane).running -= 1;
+    }
+
+    fn counts(&mut self, lane: Lane) -> &mut Counts {
+        self.0.entry(lane).or_default()
+    }
+}
+
+mod tests {
+    use super::*;
+
+    fn arrive(schedule: &mut Schedule, lane: Lane) -> bool {
+        schedule.enqueue(lane);
+        schedule.try_start(lane)
+    }
+
+    #[test]
+    fn each_lane_has_its_own_limit() {
+        let mut schedule = Schedule::new();
+        assert!((0..MAX_SHARED).all(|_| arrive(&mut schedule, Lane::Shared)));
+        assert!(!arrive(&mut schedule, Lane::Shared));
+        assert!(arrive(&mut schedule, Lane::Serial("a")));
+        assert!(arrive(&mut schedule, Lane::Serial("b")));
+        assert!(!arrive(&mut schedule, Lane::Serial("a")));
+
+        schedule.finish(Lane::Serial("a"));
+        assert!(schedule.try_start(Lane::Serial("a")));
+        assert!(!schedule.try_start(Lane::Shared));
+    }
+
+    #[test]
+    fn a_test_that_runs_alone_starts_last_and_blocks_all_others() {
+        let mut schedule = Schedule::new();
+        let serial = Lane::Serial("a");
+        assert!(arrive(&mut schedule, serial));
+        assert!(!arrive(&mut schedule, Lane::Alone));
+        assert!(!arrive(&mut schedule, serial));
+
+        schedule.finish(serial);
+        assert!(!schedule.try_start(Lane::Alone), "another test is still waiting");
+        assert!(schedule.try_start(serial));
+        schedule.finish(serial);
+        assert!(schedule.try_start(Lane::Alone));
+
+        for lane in [Lane::Shared, serial, Lane::Alone] {
+            assert!(!arrive(&mut schedule, lane), "{lane:?}");
+        }
+    }
+}
