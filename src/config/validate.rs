@@ -17,6 +17,7 @@ mod protocol;
 mod rates;
 mod rule;
 mod tls;
+mod workers;
 
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
@@ -138,7 +139,7 @@ pub(super) fn plan(file: &File, positions: &Positions, dir: &Path, copies: &Copi
         diagnostics.warn("trusted_proxies", what, remedy);
     }
     let plan = Plan {
-        workers: file.workers.map_or_else(cores, |workers| workers as usize),
+        workers: file.workers.map_or_else(workers::default_count, |count| count as usize),
         shutdown_timeout: file.shutdown_timeout.0,
         drain_delay: file.drain_delay.0,
         log: LogPlan {
@@ -167,10 +168,6 @@ pub(super) fn plan(file: &File, positions: &Positions, dir: &Path, copies: &Copi
 fn in_binding_order(mut rule: RulePlan) -> RulePlan {
     rule.listen.sort_by_key(SocketAddr::is_ipv6);
     rule
-}
-
-fn cores() -> usize {
-    std::thread::available_parallelism().map_or(1, usize::from)
 }
 
 fn tcp(tcp: &file::Tcp) -> TcpOptions {
