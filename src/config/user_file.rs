@@ -28,8 +28,7 @@ pub(super) fn read(path: &Path) -> Result<UserFile, Vec<Problem>> {
     })?;
     let users = Users::parse(&text).map_err(|faults| {
         let told = faults.iter().take(MOST_TOLD).map(|fault| {
-            let line = if fault.line == 0 { String::new() } else { format!(":{}", fault.line) };
-            let what = format!("{}{line}: {}", path.display(), fault.what);
+            let what = format!("{}:{}: {}", path.display(), fault.line, fault.what);
             Problem::new(what, fault.remedy.clone())
         });
         let mut told: Vec<_> = told.collect();
@@ -40,4 +39,10 @@ pub(super) fn read(path: &Path) -> Result<UserFile, Vec<Problem>> {
         told
     })?;
     Ok(UserFile { path: path.to_owned(), users })
+}
+
+/// The users of `current` that its file, which is invalid now, has not revoked.
+pub(super) fn without_revoked(current: &UserFile) -> Option<UserFile> {
+    let text = open(&current.path).and_then(|file| read_text(file, LARGEST)).ok()?;
+    Some(UserFile { path: current.path.clone(), users: current.users.without_revoked(&text) })
 }

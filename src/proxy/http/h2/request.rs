@@ -23,6 +23,7 @@ use crate::proxy::outcome::{Reason, Side};
 use crate::proxy::rule::Rule;
 use crate::proxy::session_record::SessionRecord;
 
+use super::super::access;
 use super::super::call::GrpcCall;
 use super::super::exchange::{After, Exchange, Tries};
 use super::super::facts::ClientFacts;
@@ -91,6 +92,10 @@ pub(super) fn take<'c>(
                 (Framing::None, Box::new(refused))
             }
         };
+    match served.revoked {
+        Some(revoked) => request.own = Some(revoked.response()),
+        None => access::enforce(&mut request, facts, served.proxy_sender, &served.rule, &snapshot),
+    }
     request.websocket = websocket.map(|websocket| websocket.accept.into());
     let is_head = parts.method == ::http::Method::HEAD;
     let stream = ServedStream::new(body, framing, reply, is_head, link.clone());
