@@ -28,6 +28,7 @@ use std::collections::HashMap;
 use super::message::RequestHead;
 use super::path::comparable;
 use host::{MAX_HOST, RequestHost};
+use rank::HostRank;
 use table::{Conditions, PathTable};
 
 pub use alternatives::{Alternative, Alternatives, Routed};
@@ -122,11 +123,15 @@ impl Router {
             .find_map(|table| table.find(head, path))
     }
 
-    /// The ports that routes name for a host.
-    fn ports(&self, host: RequestHost<'_>) -> impl Iterator<Item = u16> {
-        let wildcards = host.parents().filter_map(|parent| self.wildcards.get(parent));
-        let tables = self.exact.get(host.name).into_iter().chain(wildcards);
-        tables.flatten().filter_map(|(port, _)| *port)
+    /// The ports that routes name for a host, each with the rank of its host pattern.
+    fn ports(&self, host: RequestHost<'_>) -> impl Iterator<Item = (HostRank, u16)> {
+        let wildcards = host.parents().filter_map(|parent| {
+            Some((HostRank::Wildcard { length: parent.len() }, self.wildcards.get(parent)?))
+        });
+        let exact = self.exact.get(host.name).map(|tables| (HostRank::Exact, tables));
+        exact.into_iter().chain(wildcards).flat_map(|(rank, tables)| {
+            tables.iter().filter_map(move |(port, _)| port.map(|port| (rank, port)))
+        })
     }
 
     /// The tables for a host, most specific first.

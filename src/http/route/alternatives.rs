@@ -11,7 +11,7 @@ use super::super::message::RequestHead;
 use super::super::overrides;
 use super::super::path::{Reading, comparable, normalize, readings};
 use super::host::{MAX_HOST, RequestHost, split_port};
-use super::rank::Rank;
+use super::rank::{HostRank, Rank};
 use super::table::Conditions;
 use super::{MatchPlan, PathPattern, Router};
 
@@ -225,10 +225,11 @@ impl Alternatives {
             && !host.has_port(Some(origin.connection.port))
         {
             let own = router.select(head, &comparable(normal));
-            let names_host = own.is_some_and(|route| route.rank.names_host());
-            let ports = router.ports(host).filter(|port| !host.has_port(Some(*port)));
-            let ports = ports.filter(|port| !names_host || *port == origin.connection.port);
-            hosts.extend(ports.map(|port| format!("{}:{port}", split_port(head.host).0)));
+            let own = own.map_or(HostRank::Any, |route| route.rank.host());
+            let ports = router.ports(host).filter(|(_, port)| !host.has_port(Some(*port)));
+            // Routes with the same host pattern and different ports are distinct on purpose.
+            let ports = ports.filter(|(rank, port)| *rank > own || *port == origin.connection.port);
+            hosts.extend(ports.map(|(_, port)| format!("{}:{port}", split_port(head.host).0)));
         }
         Some(hosts)
     }

@@ -17,7 +17,7 @@ pub(super) struct Rank {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum HostRank {
+pub(super) enum HostRank {
     Any,
     Wildcard { length: usize },
     Exact,
@@ -52,6 +52,10 @@ impl Rank {
             headers: plan.headers.len(),
             regex_order: Reverse(if path == PathRank::Regex { index } else { 0 }),
         }
+    }
+
+    pub(super) fn host(self) -> HostRank {
+        self.host
     }
 
     pub(super) fn names_host(self) -> bool {

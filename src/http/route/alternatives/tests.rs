@@ -111,3 +111,11 @@ fn the_number_of_interpretations_is_bounded() {
     assert!(alternatives(&["PUT /a"], &format!("GET {path}")).is_some());
     assert_eq!(alternatives(&["PUT /a"], &format!("GET {path}\n{methods}")), None);
 }
+
+#[test]
+fn a_wildcard_route_does_not_hide_a_more_specific_host_with_a_port() {
+    let request = "GET /\nHost: c.b.a:1";
+    assert!(reaches_first(&["c.b.a:443/", "*.a/"], request));
+    assert!(reaches_first(&["*.b.a:443/", "*.a/"], request));
+    assert!(!reaches_first(&["*.a:443/", "*.a/"], request));
+}
