@@ -132,10 +132,8 @@ impl PathPattern {
             PathPattern::Exact(path) => PathPattern::Exact(path.to_ascii_lowercase()),
             PathPattern::Prefix(path) => PathPattern::Prefix(path.to_ascii_lowercase()),
             PathPattern::Regex(PathRegex(regex)) => {
-                // An expression with an uppercase class selects by case on purpose.
                 let text = regex.as_str();
-                let ignores_case = !text.contains("A-Z") && !text.contains(":upper:");
-                let built = regex_builder(text).case_insensitive(ignores_case).build();
+                let built = regex_builder(text).case_insensitive(!selects_by_case(text)).build();
                 PathPattern::Regex(PathRegex(built.unwrap_or_else(|_| regex.clone())))
             }
         }
@@ -195,6 +193,12 @@ impl PartialEq for PathRegex {
 }
 
 impl Eq for PathRegex {}
+
+/// Whether an expression has an uppercase-only class, and so distinguishes case on purpose.
+fn selects_by_case(regex: &str) -> bool {
+    let is_uppercase = |class: &str| class.contains("A-Z") && !class.contains("a-z");
+    regex.contains(":upper:") || regex.split(['[', ']']).any(is_uppercase)
+}
 
 fn regex_builder(text: &str) -> RegexBuilder {
     let mut builder = RegexBuilder::new(text);

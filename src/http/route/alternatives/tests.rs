@@ -119,3 +119,12 @@ fn a_wildcard_route_does_not_hide_a_more_specific_host_with_a_port() {
     assert!(reaches_first(&["*.b.a:443/", "*.a/"], request));
     assert!(!reaches_first(&["*.a:443/", "*.a/"], request));
 }
+
+#[test]
+fn a_regex_ignores_case_unless_a_class_is_uppercase_only() {
+    for request in ["GET /admin/users", "GET /ADMIN/users"] {
+        assert!(reaches_first(&["~^/Admin/[A-Za-z]+"], request), "{request}");
+        assert!(reaches_first(&["~^/Admin/[a-z0-9A-Z]+"], request), "{request}");
+    }
+    assert!(!reaches_first(&["~^/[A-Z][a-z]+$"], "GET /page"));
+}
