@@ -36,6 +36,19 @@ pub fn paths<'b>(fields: &'b [Field<'b>]) -> impl Iterator<Item = &'b str> {
         .filter(|path| path.starts_with('/'))
 }
 
+/// Encodes each `%` that starts no escape sequence. A front proxy may put a decoded path such as
+/// `/100%` into an override header, and backends read that `%` literally.
+pub(super) fn escape_stray_percent(path: &str) -> String {
+    let mut escaped = String::with_capacity(path.len());
+    for (index, character) in path.char_indices() {
+        escaped.push(character);
+        if character == '%' && decode(&path.as_bytes()[index..]).is_none() {
+            escaped.push_str("25");
+        }
+    }
+    escaped
+}
+
 fn values<'b>(
     fields: &'b [Field<'b>],
     names: &'static [&'static str],

@@ -7,7 +7,8 @@
 use std::borrow::Cow;
 
 use super::super::client::{Origin, forwarded_hosts};
-use super::super::message::RequestHead;
+use super::super::edits::Edits;
+use super::super::message::{Field, RequestHead};
 use super::super::overrides;
 use super::super::path::{Reading, comparable, normalize, readings};
 use super::host::{MAX_HOST, RequestHost, split_port};
@@ -47,6 +48,8 @@ pub struct Routed<'a> {
     pub normal: &'a str,
     /// The readings of the path that is forwarded.
     pub readings: &'a [Reading],
+    /// The header edits of its route. An override header that they remove has no effect.
+    pub edits: &'a Edits,
 }
 
 /// Finds the alternative routes of requests. Built once per rule.
@@ -101,10 +104,16 @@ impl Alternatives {
     /// The distinct alternatives of `request`, which may include its own route. Returns `None` if
     /// it has too many interpretations to examine.
     pub fn find(&self, router: &Router, request: &Routed<'_>) -> Option<Vec<Alternative>> {
-        let Routed { head, normal, .. } = *request;
-        let methods = self.other_methods(head);
+        let Routed { head, normal, edits, .. } = *request;
+        let is_removed =
+            |field: &Field<'_>| edits.replaces(field.name) && overrides::is_override(field.name);
+        let mut fields = Cow::Borrowed(head.fields);
+        if fields.iter().any(is_removed) {
+            fields.to_mut().retain(|field| !is_removed(field));
+        }
+        let methods = self.other_methods(&RequestHead { fields: &fields[..], ..*head });
         let hosts = self.other_hosts(router, request)?;
-        let paths = self.other_paths(request)?;
+        let paths = self.other_paths(request, &fields)?;
         let mut found = Vec::new();
         if methods.is_empty() && hosts.is_empty() && paths.is_empty() && self.is_strict(request) {
             return Some(found);
@@ -234,7 +243,11 @@ impl Alternatives {
         Some(hosts)
     }
 
-    fn other_paths<'a>(&self, request: &Routed<'a>) -> Option<Vec<Candidate<'a>>> {
+    fn other_paths<'a>(
+        &self,
+        request: &Routed<'a>,
+        fields: &[Field<'_>],
+    ) -> Option<Vec<Candidate<'a>>> {
         let mut paths = Vec::new();
         for reading in request.readings.iter().filter(|reading| reading.path != request.normal) {
             let unrouted = match reading.keeps_dot_segments {
@@ -246,12 +259,13 @@ impl Alternatives {
         if self.caseless.is_none() {
             return Some(paths);
         }
-        for (count, named) in overrides::paths(request.head.fields).enumerate() {
+        for (count, named) in overrides::paths(fields).enumerate() {
             if count == MAX_OVERRIDES {
                 return None;
             }
-            let others = readings(named, None)?.into_iter().map(|reading| reading.path);
-            for path in others.chain([normalize(named).ok()?.into_owned()]) {
+            let named = overrides::escape_stray_percent(named);
+            let others = readings(&named, None)?.into_iter().map(|reading| reading.path);
+            for path in others.chain([normalize(&named).ok()?.into_owned()]) {
                 let path = Cow::Owned(comparable(&path).into_owned());
                 paths.push(Candidate { path, unrouted: None });
             }

@@ -10,6 +10,7 @@ use crate::http::client::Origin;
 use crate::http::message::RequestHead;
 use crate::http::path::readings;
 use crate::http::route::{Alternative, Routed};
+use crate::proxy::auth_plan::{AuthMethod, AuthPlan};
 use crate::traffic::request_limits::RequestLimit;
 
 use super::rule::{Action, HttpRule, Route};
@@ -27,7 +28,8 @@ pub(super) fn is_ambiguous(
     }
     let prefix = route.prefix.as_ref().map(|prefix| (&*prefix.strip, &*prefix.with));
     let Some(readings) = readings(forwarded, prefix) else { return true };
-    let request = Routed { head, origin, normal, readings: &readings };
+    let edits = &*route.request_edits.edits;
+    let request = Routed { head, origin, normal, readings: &readings, edits };
     let Some(alternatives) = rule.alternatives.find(&rule.router, &request) else { return true };
     alternatives.into_iter().any(|alternative| match (alternative, &rule.fallback) {
         (Alternative::Route(index), _) => is_stricter(&rule.routes[index], route, origin.client),
@@ -46,8 +48,21 @@ fn is_stricter(other: &Route, matched: &Route, client: IpAddr) -> bool {
     };
     matches!(other.action, Action::Respond { status: 400.., .. })
         || !other.access.allows(client)
-        || other.options.auth.is_some() && other.options.auth != matched.options.auth
+        || other.options.auth.as_deref().is_some_and(|auth| !is_enforced_by(auth, matched))
         || other.authorization_plan.is_some()
             && other.authorization_plan != matched.authorization_plan
         || other.parts.limits.iter().any(is_skipped)
+}
+
+/// Whether `route` admits only requests that `auth` admits. The realm and `hide_credentials` do not
+/// affect that.
+fn is_enforced_by(auth: &AuthPlan, route: &Route) -> bool {
+    let Some(own) = route.options.auth.as_deref() else { return false };
+    let has_same_users = match (&auth.by, &own.by) {
+        (AuthMethod::Basic { file, .. }, AuthMethod::Basic { file: own_file, .. }) => {
+            file.path == own_file.path
+        }
+        (method, own_method) => method == own_method,
+    };
+    has_same_users && (auth.allow_preflight || !own.allow_preflight)
 }

@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use http::Request;
+use tidegate::proxy::auth_plan::{AuthMethod, AuthPlan};
 use tidegate::proxy::http_plan::{
     Group, HttpOptions, PathMatch, RouteAction, RouteMatch, RoutePlan,
 };
@@ -283,4 +284,46 @@ async fn other_spellings_of_a_protected_host_are_covered() {
     expect(&proxy, 200, &["/ x-forwarded-host:www.example"]).await;
     let mismatch = "GET http://a/ HTTP/1.1\r\nHost: private.example\r\n\r\n";
     assert!(Client::of(&proxy).await.ask(mismatch).await.starts_with("HTTP/1.1 400 "));
+}
+
+#[tokio::test]
+async fn harmless_override_headers_are_not_ambiguous() {
+    let backend = Backend::echo().await;
+    let mut removing = open("/items", &backend);
+    removing.request_headers.remove =
+        vec!["X-HTTP-Method-Override".into(), "X-Original-URL".into()];
+    let mut delete = closed("/items/all", &backend);
+    delete.matches.methods = vec!["DELETE".into()];
+    let proxy = proxy(vec![removing, delete, closed("/admin", &backend)], &[backend.address]).await;
+    let harmless = [
+        "/items x-original-url:/admin",
+        "POST /items/all x-http-method-override:DELETE",
+        "/ x-original-url:/100%",
+    ];
+    expect(&proxy, 200, &harmless).await;
+    expect(&proxy, 400, &["/items x-rewrite-url:/admin", "/ x-original-url:/admin/100%"]).await;
+}
+
+#[tokio::test]
+async fn another_realm_for_the_same_users_is_not_stricter() {
+    let backend = Backend::echo().await;
+    let with = |path: &str, auth: AuthPlan| {
+        let options = HttpOptions { auth: Some(Arc::new(auth)), ..Default::default() };
+        RoutePlan { options, ..open(path, &backend) }
+    };
+    let (mut same_users, mut other_users) = (basic(), basic());
+    same_users.hide_credentials = true;
+    if let AuthMethod::Basic { realm, .. } = &mut same_users.by {
+        *realm = "payroll".into();
+    }
+    if let AuthMethod::Basic { file, .. } = &mut other_users.by {
+        Arc::make_mut(file).path = "board".into();
+    }
+    let routes =
+        vec![with("/a", basic()), with("/a/pay", same_users), with("/a/board", other_users)];
+    let proxy = proxy(routes, &[backend.address]).await;
+    for (path, status) in [("/a/pay;x", "200"), ("/a/board;x", "400")] {
+        let response = Client::of(&proxy).await.ask(&get(path, RIGHT)).await;
+        assert_eq!(&response[9..12], status, "{response}");
+    }
 }

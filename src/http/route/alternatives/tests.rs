@@ -33,7 +33,13 @@ fn alternatives(routes: &[&str], request: &str) -> Option<Vec<Alternative>> {
     let connection = Connection { peer, scheme: Scheme::Http, port: 8443 };
     let origin = Origin::new(connection, &head, &["10.0.0.0/8".parse().unwrap()]);
     let (normal, readings) = (normalize(head.path).unwrap(), readings(head.path, None).unwrap());
-    let request = Routed { head: &head, origin: &origin, normal: &normal, readings: &readings };
+    let request = Routed {
+        head: &head,
+        origin: &origin,
+        normal: &normal,
+        readings: &readings,
+        edits: Edits::NONE,
+    };
     Alternatives::new(&plans, true).find(&router, &request)
 }
 
