@@ -181,8 +181,14 @@ impl Alternatives {
         let lowercase = (self.has_uppercase_pattern || has_uppercase(path))
             .then(|| (caseless, path.to_ascii_lowercase()));
         let lowercase = lowercase.as_ref().map(|(router, path)| (*router, path.as_str()));
-        for (router, path) in [(router, path)].into_iter().chain(lowercase) {
+        // For other methods, this lookup would only repeat the strict one.
+        if head.method == "HEAD" {
             look_up(router, path, |_| true);
+        }
+        if let Some((router, path)) = lowercase {
+            look_up(router, path, |_| true);
+        }
+        for (router, path) in [(router, path)].into_iter().chain(lowercase) {
             match path.strip_suffix('/') {
                 Some("") => {}
                 Some(path) => look_up(router, path, |_| true),

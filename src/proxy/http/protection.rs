@@ -42,6 +42,9 @@ pub(super) fn is_ambiguous(
 
 /// Whether `other` enforces something on `client` that `matched` does not.
 fn is_stricter(other: &Route, matched: &Route, client: IpAddr) -> bool {
+    if std::ptr::eq(other, matched) {
+        return false;
+    }
     let is_skipped = |limit: &Arc<RequestLimit>| {
         !limit.plan().limit.shadow
             && !matched.parts.limits.iter().any(|own| Arc::ptr_eq(own, limit))

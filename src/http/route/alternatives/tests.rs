@@ -134,3 +134,13 @@ fn a_regex_ignores_case_unless_a_class_is_uppercase_only() {
     }
     assert!(!reaches_first(&["~^/[A-Z][a-z]+$"], "GET /page"));
 }
+
+#[test]
+fn case_trailing_slash_and_head_are_examined_in_every_combination() {
+    for method in ["GET", "HEAD"] {
+        for path in ["/secret/", "/SECRET", "/SECRET/"] {
+            let request = format!("{method} {path}");
+            assert!(reaches_first(&["GET =/secret", "GET,HEAD /"], &request), "{request}");
+        }
+    }
+}
