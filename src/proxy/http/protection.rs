@@ -11,6 +11,8 @@ use crate::http::message::RequestHead;
 use crate::http::path::readings;
 use crate::http::route::{Alternative, Routed};
 use crate::proxy::auth_plan::{AuthMethod, AuthPlan};
+use crate::proxy::http_plan::{RouteAction, RoutePlan};
+use crate::traffic::AccessPlan;
 use crate::traffic::request_limits::RequestLimit;
 
 use super::rule::{Action, HttpRule, Route};
@@ -38,6 +40,16 @@ pub(super) fn is_ambiguous(
         (Alternative::Unrouted, None) => !route.matches_delimiter,
         (Alternative::UnroutedDots, None) => false,
     })
+}
+
+/// Whether a route has a protection that another route of its rule may lack. This must cover
+/// every protection that [`is_stricter`] compares.
+pub(super) fn is_protected(route: &RoutePlan) -> bool {
+    matches!(route.action, RouteAction::Respond { status: 400.., .. })
+        || route.access != AccessPlan::default()
+        || route.authorization.is_some()
+        || route.options.auth.is_some()
+        || !route.rate_limits.is_empty()
 }
 
 /// Whether `other` enforces something on `client` that `matched` does not.

@@ -28,6 +28,7 @@ use super::auth::Authenticator;
 use super::fault::HttpFault;
 use super::identity_headers::IdentityHeaders;
 use super::matches::{Hidden, hidden, match_plans, matches_delimiter};
+use super::protection::is_protected;
 use super::sticky::Sticky;
 use crate::http::{RequestCounts, RequestStats};
 
@@ -404,15 +405,6 @@ impl RouteEdits {
             value.write(out, values);
         }
     }
-}
-
-/// Whether a route has a protection that another route of its rule may lack.
-fn is_protected(route: &RoutePlan) -> bool {
-    matches!(route.action, RouteAction::Respond { status: 400.., .. })
-        || route.access != AccessPlan::default()
-        || route.authorization.is_some()
-        || route.options.auth.is_some()
-        || !route.rate_limits.is_empty()
 }
 
 /// Whether a request could name what `value` comes to as its host. Of an empty one nothing is written.
