@@ -40,6 +40,7 @@ pub mod request_id;
 pub mod response;
 pub mod retry;
 pub mod route;
+pub(crate) mod routed_host;
 mod stats;
 pub mod status;
 pub mod sticky_cookie;

@@ -8,7 +8,8 @@ use super::message::{Field, RequestHead};
 use super::path::decode;
 
 const METHOD_HEADERS: [&str; 3] = ["x-http-method-override", "x-http-method", "x-method-override"];
-const PATH_HEADERS: [&str; 2] = ["x-original-url", "x-rewrite-url"];
+/// The headers that override the path.
+pub(crate) const PATH_HEADERS: [&str; 2] = ["x-original-url", "x-rewrite-url"];
 
 /// Whether the header `name` overrides the method or the path.
 pub fn is_override(name: &str) -> bool {

@@ -20,6 +20,7 @@ use crate::http::message::{Field, Framing, RequestHead, Version};
 use crate::http::partial::read_partial;
 use crate::http::request::parse_request;
 use crate::http::retry::is_idempotent;
+use crate::http::routed_host::RoutedHost;
 use crate::http::upgrade::Offer;
 use crate::http::{path, request_id};
 use crate::net::body::Passed;
@@ -416,13 +417,20 @@ impl Reader<'_> {
             .compression
             .as_deref()
             .and_then(|plan| plan.coding_for(head.fields, origin.host.unwrap_or(head.host)));
+        let disclosure = route.options.disclosure;
+        let routed =
+            if has_forward_auth(route) { RoutedHost::of(head, origin, disclosure) } else { None };
+        let (fields, origin, disclosure) = match &routed {
+            Some(routed) => (&routed.fields[..], &routed.origin, routed.disclosure),
+            None => (head.fields, origin, disclosure),
+        };
         let hop = RequestHop {
             origin,
             path: &path,
             query: head.query,
             request_id: request.texts.request_id(),
             keep_alive: route.keeps_connections,
-            disclosure: route.options.disclosure,
+            disclosure,
             hidden_cookies: hidden,
             edits: &route.request_edits.edits,
             values: &|out, place| {
@@ -433,7 +441,7 @@ impl Reader<'_> {
                 route.request_edits.write(out, place, &values);
             },
         };
-        write_request(&mut request.outgoing, head, &hop);
+        write_request(&mut request.outgoing, &RequestHead { fields, ..*head }, &hop);
         Ok(())
     }
 
@@ -447,9 +455,11 @@ impl Reader<'_> {
 /// Whether the backend gets the normal form of the path. An auth service evaluates the path with
 /// its dot segments resolved, so the backend must not get a chance to read them as names.
 fn forwards_normal_path(route: &Route, written: &str) -> bool {
-    let auth = route.options.auth.as_deref().map(|auth| &auth.by);
-    route.options.normalize_path
-        || matches!(auth, Some(AuthMethod::Forward(_))) && path::has_dot_segments(written)
+    route.options.normalize_path || has_forward_auth(route) && path::has_dot_segments(written)
+}
+
+fn has_forward_auth(route: &Route) -> bool {
+    route.options.auth.as_deref().is_some_and(|auth| matches!(auth.by, AuthMethod::Forward(_)))
 }
 
 /// The value of the header `name`, or else of a spelling that the backend may accept in its place.

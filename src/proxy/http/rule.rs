@@ -11,10 +11,12 @@ use ipnet::IpNet;
 use crate::http::authority::Authority;
 use crate::http::edits::Edits;
 use crate::http::field_name::same;
+use crate::http::overrides::PATH_HEADERS;
 use crate::http::path;
 use crate::http::route::{Alternatives, Router};
 use crate::http::sticky_cookie::CookieKeys;
 use crate::http::template::{Template, Values};
+use crate::proxy::auth_plan::AuthMethod;
 use crate::proxy::http_plan::{
     HeaderEdits, HttpOptions, HttpPlan, RouteAction, RouteMatch, RoutePlan,
 };
@@ -395,6 +397,10 @@ impl RouteEdits {
         if let Some(auth) = &options.auth {
             edits.withhold(auth.backend_headers().iter().map(String::as_str));
             edits.withhold(auth.hide_credentials.then_some("Authorization"));
+            if matches!(auth.by, AuthMethod::Forward(_)) {
+                // The backend must serve the path that the auth service evaluated.
+                edits.withhold(PATH_HEADERS);
+            }
         }
         self
     }

@@ -130,3 +130,24 @@ async fn a_renewed_cookie_is_sent_with_every_local_response() {
         assert!(response.contains("grpc-status: ") && response.contains(COOKIES), "{response}");
     }
 }
+
+#[tokio::test]
+async fn the_backend_receives_no_host_or_path_that_the_auth_service_did_not_evaluate() {
+    let (backend, auth_service) = (Backend::echo().await, Backend::echo().await);
+    let mut plan = guarded(&[backend.address], by(forward(auth_service.address)));
+    let http = plan.http.as_mut().unwrap();
+    http.trusted_proxies = vec!["127.0.0.1/32".parse().unwrap()];
+    http.routes = vec![open("/open", &backend)];
+    let proxy = Proxy::of(plan).await;
+    let mut client = Client::of(&proxy).await;
+    for (sent, received) in [
+        ("X-Forwarded-Host: other\r\n", "X-Forwarded-Host: a\r\n"),
+        ("Forwarded: for=203.0.113.9;host=other\r\n", "Forwarded: for=203.0.113.9;host=a;"),
+        ("X-Original-URL: /other\r\nX-Rewrite-URL: /other\r\n", "GET / HTTP/1.1\r\n"),
+    ] {
+        let response = client.ask(&get("/", sent)).await;
+        assert!(response.contains(received) && !response.contains("other"), "{response}");
+    }
+    let response = client.ask(&get("/open", "X-Forwarded-Host: other\r\n")).await;
+    assert!(response.contains("X-Forwarded-Host: other\r\n"), "{response}");
+}
