@@ -4,6 +4,7 @@
 //! route is reserved on all routes of the rule. A client's own copy does not reach backends, the auth
 //! service, `match.headers` or a rate limit key.
 
+use crate::http::client::Origin;
 use crate::http::field_name::{Role, is_alias, same};
 use crate::proxy::auth_plan::AuthMethod;
 use crate::proxy::http_plan::HttpPlan;
@@ -41,6 +42,21 @@ impl IdentityHeaders {
 
     pub(super) fn names(&self) -> &[String] {
         &self.0
+    }
+
+    /// Whether the header `name` may be a rate limit key. If not, the limit counts by the verified
+    /// client address.
+    pub(super) fn is_valid_limit_key(&self, name: &str, origin: &Origin<'_>) -> bool {
+        if !origin.trusted {
+            return !self.needs_trust(name);
+        }
+        match Role::of(name) {
+            // A proxy appends to these lists, so the client controls their start.
+            Role::ForwardedFor | Role::Forwarded => false,
+            // Some proxies report the client in this header alone.
+            Role::RealIp => origin.client == origin.connection.peer,
+            _ => true,
+        }
     }
 
     /// Whether decisions must ignore the header `name` from a peer that is not a trusted proxy.

@@ -386,8 +386,8 @@ impl Reader<'_> {
         if !route.limits.is_empty() {
             let client = LimitSubject { address: origin.client, identity: self.identity };
             let header = |name: &str| {
-                let is_believed = origin.trusted || !identity_headers.needs_trust(name);
-                limit_key(head.fields, name).filter(|_| is_believed)
+                let is_valid = identity_headers.is_valid_limit_key(name, origin);
+                limit_key(head.fields, name).filter(|_| is_valid)
             };
             request.keys = Some(route.limits.keys(client, header));
         }

@@ -147,3 +147,24 @@ async fn a_client_cannot_choose_its_rate_limit_bucket() {
         assert_eq!(&client.ask(&get("/", &format!("{second}\r\n"))).await[9..12], status, "{key}");
     }
 }
+
+#[tokio::test]
+async fn a_client_behind_a_trusted_proxy_cannot_choose_its_rate_limit_bucket() {
+    let backend = Backend::echo().await;
+    // `#` stands for a digit that differs between the two requests.
+    for (key, fields, status) in [
+        ("x-forwarded-for", "X-Forwarded-For: 10.0.0.#, 203.0.113.9\r\n", "429"),
+        ("x-forwarded-for", "X-Forwarded-For: 203.0.113.#\r\n", "200"),
+        ("forwarded", "Forwarded: for=10.0.0.#, for=203.0.113.9\r\n", "429"),
+        ("x-real-ip", "X-Real-IP: 10.0.0.#\r\nX-Forwarded-For: 203.0.113.9\r\n", "429"),
+        ("x-real-ip", "X-Real-IP: 203.0.113.#\r\n", "200"),
+    ] {
+        let proxy = proxy(vec![open("/", &backend)], backend.address, true).await;
+        limit_first_route(&proxy, Some(key));
+        let mut client = Client::of(&proxy).await;
+        for (digit, status) in [("1", "200"), ("2", status)] {
+            let response = client.ask(&get("/", &fields.replace('#', digit))).await;
+            assert_eq!(&response[9..12], status, "{fields}");
+        }
+    }
+}
