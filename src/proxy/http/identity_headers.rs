@@ -12,36 +12,64 @@ use crate::proxy::http_plan::HttpPlan;
 /// Words that mark one of `auth.backend_headers` as a statement about the user. Other headers in
 /// that list may be credentials or parameters that the auth service has to validate, such as
 /// `X-Api-Key` or `X-Tenant`, so it receives the client's copy, as it does with nginx and Traefik.
-const IDENTITY_WORDS: [&str; 12] = [
-    "email", "group", "groups", "identity", "remote", "role", "roles", "subject", "uid", "user",
-    "userid", "username",
+const IDENTITY_WORDS: [&str; 16] = [
+    "admin",
+    "claims",
+    "email",
+    "group",
+    "groups",
+    "identity",
+    "permissions",
+    "remote",
+    "role",
+    "roles",
+    "scopes",
+    "subject",
+    "uid",
+    "user",
+    "userid",
+    "username",
 ];
+
+/// Standard headers that backends expect from the client, even if one route writes an identity there.
+const CLIENT_HEADERS: [&str; 6] =
+    ["authorization", "baggage", "cookie", "origin", "referer", "user-agent"];
 
 /// The identity headers of one rule.
 #[derive(Debug, Default)]
-pub(super) struct IdentityHeaders(Vec<String>);
+pub(super) struct IdentityHeaders {
+    names: Vec<String>,
+    /// The subset that states a user. The others state only the client address.
+    user_names: Vec<String>,
+}
 
 impl IdentityHeaders {
     pub(super) fn of(plan: &HttpPlan) -> Self {
         let routes = plan.routes.iter().map(|route| (&route.request_headers, &route.options));
-        let mut names = Vec::new();
+        let (mut names, mut address_names) = (Vec::<&String>::new(), Vec::<&String>::new());
         for (edits, options) in routes.chain([(&plan.request_headers, &plan.options)]) {
             let written = edits.set.iter().chain(&edits.add);
             let identities = written.filter(|(_, value)| has_identity(value));
             let addresses = edits.set.iter().filter(|(_, value)| value == "{client}");
-            names.extend(identities.chain(addresses).map(|(name, _)| name));
+            names.extend(identities.map(|(name, _)| name));
+            address_names.extend(addresses.map(|(name, _)| name));
             if let Some(AuthMethod::Forward(forward)) = options.auth.as_ref().map(|auth| &auth.by) {
                 names.extend(&forward.user_header);
                 names.extend(forward.backend_headers.iter().filter(|name| names_user(name)));
             }
         }
-        names.sort();
-        names.dedup();
-        Self(names.into_iter().filter(|name| can_be_reserved(name)).cloned().collect())
+        let user_names = reservable(names.clone());
+        names.extend(address_names);
+        Self { names: reservable(names), user_names }
     }
 
     pub(super) fn names(&self) -> &[String] {
-        &self.0
+        &self.names
+    }
+
+    /// The headers that are withheld even if a trusted proxy sends them.
+    pub(super) fn user_names(&self) -> &[String] {
+        &self.user_names
     }
 
     /// Whether the header `name` may be a rate limit key. If not, the limit counts by the verified
@@ -64,8 +92,14 @@ impl IdentityHeaders {
         let role = Role::of(name);
         role.tells_of_client()
             || role == Role::Alias
-            || self.0.iter().any(|known| is_alias(name, known))
+            || self.names.iter().any(|known| is_alias(name, known))
     }
+}
+
+fn reservable(mut names: Vec<&String>) -> Vec<String> {
+    names.sort();
+    names.dedup();
+    names.into_iter().filter(|name| can_be_reserved(name)).cloned().collect()
 }
 
 fn has_identity(template: &str) -> bool {
@@ -77,10 +111,8 @@ fn names_user(name: &str) -> bool {
     words.any(|word| IDENTITY_WORDS.iter().any(|known| word.eq_ignore_ascii_case(known)))
 }
 
-/// Credentials belong to the client on other routes, and headers such as `X-Forwarded-For` have
-/// rules of their own.
+/// Headers such as `X-Forwarded-For` have rules of their own.
 fn can_be_reserved(name: &str) -> bool {
     matches!(Role::of(name), Role::EndToEnd | Role::ForwardedOther | Role::ClientCert)
-        && !same(name, "authorization")
-        && !same(name, "cookie")
+        && !CLIENT_HEADERS.iter().any(|known| same(name, known))
 }

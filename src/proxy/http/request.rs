@@ -432,7 +432,7 @@ impl Reader<'_> {
             keep_alive: route.keeps_connections,
             disclosure,
             hidden_cookies: hidden,
-            edits: &route.request_edits.edits,
+            edits: if origin.trusted { &route.trusted_edits } else { &*route.request_edits.edits },
             values: &|out, place| {
                 // A name that is wrong goes to nobody.
                 let user = request.shown.as_deref().and_then(Shown::user);

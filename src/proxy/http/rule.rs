@@ -67,6 +67,9 @@ pub struct Route {
     pub(super) action: Action,
     pub(super) prefix: Option<PrefixChange>,
     pub(super) request_edits: RouteEdits,
+    /// The edits for a request from a trusted proxy, which may report the client address in a header
+    /// that another route sets to `{client}`.
+    pub(super) trusted_edits: Edits,
     pub(super) response_edits: RouteEdits,
     pub(super) limits: RequestLimits,
     pub(super) access: Access,
@@ -149,6 +152,8 @@ impl HttpRule {
         let mut matched = plan.routes.iter().flat_map(|route| &route.matches.headers);
         let matches_trusted_header = matched.any(|(name, _)| identity_headers.needs_trust(name));
         let reserve = |mut route: Route| {
+            route.trusted_edits = Edits::clone(&route.request_edits.edits);
+            route.trusted_edits.withhold(identity_headers.user_names().iter().map(String::as_str));
             let names = identity_headers.names().iter().map(String::as_str);
             Arc::make_mut(&mut route.request_edits.edits).withhold(names);
             Arc::new(route)
@@ -254,6 +259,7 @@ impl Route {
             action,
             prefix: PrefixChange::new(plan.strip_prefix.as_deref(), plan.rewrite_prefix.as_deref()),
             request_edits: RouteEdits::new(&plan.request_headers)?.withholding(&plan.options),
+            trusted_edits: Edits::default(),
             response_edits: RouteEdits::new(&plan.response_headers)?,
             limits: RequestLimits::new(parts.limits.iter().cloned()),
             access: Access::new(&plan.access),
@@ -277,6 +283,7 @@ impl Route {
             action: Action::Forward(groups),
             prefix: PrefixChange::new(plan.strip_prefix.as_deref(), plan.rewrite_prefix.as_deref()),
             request_edits: RouteEdits::new(&plan.request_headers)?.withholding(options),
+            trusted_edits: Edits::default(),
             response_edits: RouteEdits::new(&plan.response_headers)?,
             limits: RequestLimits::new(parts.limits.iter().cloned()),
             access: Access::new(&AccessPlan::default()),

@@ -168,3 +168,35 @@ async fn a_client_behind_a_trusted_proxy_cannot_choose_its_rate_limit_bucket() {
         }
     }
 }
+
+#[tokio::test]
+async fn one_route_does_not_reserve_headers_that_other_routes_need() {
+    let backend = Backend::echo().await;
+    for is_trusted in [false, true] {
+        let mut route = staff(&backend);
+        route.request_headers.set.push(("User-Agent".into(), "gateway ({identity})".into()));
+        route.request_headers.set.push(("CF-Connecting-IP".into(), "{client}".into()));
+        let proxy = proxy(vec![route], backend.address, is_trusted).await;
+        let fields = "User-Agent: curl\r\nCF-Connecting-IP: 203.0.113.9\r\nX-Login: root\r\n";
+        let response = Client::of(&proxy).await.ask(&get("/", fields)).await;
+        assert!(
+            response.contains("User-Agent: curl\r\n") && !response.contains("root"),
+            "{response}"
+        );
+        assert_eq!(response.contains("203.0.113.9"), is_trusted, "{response}");
+    }
+}
+
+#[tokio::test]
+async fn a_route_does_not_match_on_a_privilege_header_from_a_client() {
+    let (backend, special) = (Backend::echo().await, Backend::answering(|_| ok("special")).await);
+    let backend_headers = vec!["X-Is-Admin".to_owned()];
+    let plan = ForwardPlan { backend_headers, ..forward(backend.address) };
+    let options = HttpOptions { auth: Some(Arc::new(by(plan))), ..Default::default() };
+    let mut route = open("/", &special);
+    route.matches.headers = vec![("x-is-admin".into(), vec!["1".into()])];
+    let routes = vec![route, RoutePlan { options, ..open("/sso", &backend) }];
+    let proxy = proxy(routes, backend.address, false).await;
+    let response = Client::of(&proxy).await.ask(&get("/", "X-Is-Admin: 1\r\n")).await;
+    assert!(response.starts_with("HTTP/1.1 200 ") && !response.ends_with("special"), "{response}");
+}
