@@ -445,7 +445,8 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// The connection's own address was looked at when it was accepted.
+    /// Applies the route's access list, and the rule's list to a client behind a trusted proxy. The
+    /// peer's own address is checked against the rule's list before a request gets here.
     fn may_access(&self, origin: &Origin<'_>, route: &Route) -> bool {
         let client: IpAddr = origin.client;
         route.access.allows(client) && (!origin.trusted || self.rule.access.allows(client))
