@@ -8,7 +8,8 @@ use super::message::{Field, RequestHead};
 use super::path::decode;
 
 const METHOD_HEADERS: [&str; 3] = ["x-http-method-override", "x-http-method", "x-method-override"];
-const PATH_HEADERS: [&str; 2] = ["x-original-url", "x-rewrite-url"];
+/// The headers that override the path.
+pub(crate) const PATH_HEADERS: [&str; 2] = ["x-original-url", "x-rewrite-url"];
 
 /// Whether the header `name` overrides the method or the path.
 pub fn is_override(name: &str) -> bool {
@@ -34,6 +35,19 @@ pub fn paths<'b>(fields: &'b [Field<'b>]) -> impl Iterator<Item = &'b str> {
         .filter_map(|target| target.split(|byte| matches!(byte, b'?' | b'#')).next())
         .filter_map(|path| std::str::from_utf8(path).ok())
         .filter(|path| path.starts_with('/'))
+}
+
+/// Encodes each `%` that starts no escape sequence. A front proxy may put a decoded path such as
+/// `/100%` into an override header, and backends read that `%` literally.
+pub(super) fn escape_stray_percent(path: &str) -> String {
+    let mut escaped = String::with_capacity(path.len());
+    for (index, character) in path.char_indices() {
+        escaped.push(character);
+        if character == '%' && decode(&path.as_bytes()[index..]).is_none() {
+            escaped.push_str("25");
+        }
+    }
+    escaped
 }
 
 fn values<'b>(

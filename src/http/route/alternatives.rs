@@ -7,11 +7,12 @@
 use std::borrow::Cow;
 
 use super::super::client::{Origin, forwarded_hosts};
-use super::super::message::RequestHead;
+use super::super::edits::Edits;
+use super::super::message::{Field, RequestHead};
 use super::super::overrides;
 use super::super::path::{Reading, comparable, normalize, readings};
 use super::host::{MAX_HOST, RequestHost, split_port};
-use super::rank::Rank;
+use super::rank::{HostRank, Rank};
 use super::table::Conditions;
 use super::{MatchPlan, PathPattern, Router};
 
@@ -47,6 +48,8 @@ pub struct Routed<'a> {
     pub normal: &'a str,
     /// The readings of the path that is forwarded.
     pub readings: &'a [Reading],
+    /// The header edits of its route. An override header that they remove has no effect.
+    pub edits: &'a Edits,
 }
 
 /// Finds the alternative routes of requests. Built once per rule.
@@ -101,10 +104,16 @@ impl Alternatives {
     /// The distinct alternatives of `request`, which may include its own route. Returns `None` if
     /// it has too many interpretations to examine.
     pub fn find(&self, router: &Router, request: &Routed<'_>) -> Option<Vec<Alternative>> {
-        let Routed { head, normal, .. } = *request;
-        let methods = self.other_methods(head);
+        let Routed { head, normal, edits, .. } = *request;
+        let is_removed =
+            |field: &Field<'_>| edits.replaces(field.name) && overrides::is_override(field.name);
+        let mut fields = Cow::Borrowed(head.fields);
+        if fields.iter().any(is_removed) {
+            fields.to_mut().retain(|field| !is_removed(field));
+        }
+        let methods = self.other_methods(&RequestHead { fields: &fields[..], ..*head });
         let hosts = self.other_hosts(router, request)?;
-        let paths = self.other_paths(request)?;
+        let paths = self.other_paths(request, &fields)?;
         let mut found = Vec::new();
         if methods.is_empty() && hosts.is_empty() && paths.is_empty() && self.is_strict(request) {
             return Some(found);
@@ -172,8 +181,14 @@ impl Alternatives {
         let lowercase = (self.has_uppercase_pattern || has_uppercase(path))
             .then(|| (caseless, path.to_ascii_lowercase()));
         let lowercase = lowercase.as_ref().map(|(router, path)| (*router, path.as_str()));
-        for (router, path) in [(router, path)].into_iter().chain(lowercase) {
+        // For other methods, this lookup would only repeat the strict one.
+        if head.method == "HEAD" {
             look_up(router, path, |_| true);
+        }
+        if let Some((router, path)) = lowercase {
+            look_up(router, path, |_| true);
+        }
+        for (router, path) in [(router, path)].into_iter().chain(lowercase) {
             match path.strip_suffix('/') {
                 Some("") => {}
                 Some(path) => look_up(router, path, |_| true),
@@ -225,15 +240,20 @@ impl Alternatives {
             && !host.has_port(Some(origin.connection.port))
         {
             let own = router.select(head, &comparable(normal));
-            let names_host = own.is_some_and(|route| route.rank.names_host());
-            let ports = router.ports(host).filter(|port| !host.has_port(Some(*port)));
-            let ports = ports.filter(|port| !names_host || *port == origin.connection.port);
-            hosts.extend(ports.map(|port| format!("{}:{port}", split_port(head.host).0)));
+            let own = own.map_or(HostRank::Any, |route| route.rank.host());
+            let ports = router.ports(host).filter(|(_, port)| !host.has_port(Some(*port)));
+            // Routes with the same host pattern and different ports are distinct on purpose.
+            let ports = ports.filter(|(rank, port)| *rank > own || *port == origin.connection.port);
+            hosts.extend(ports.map(|(_, port)| format!("{}:{port}", split_port(head.host).0)));
         }
         Some(hosts)
     }
 
-    fn other_paths<'a>(&self, request: &Routed<'a>) -> Option<Vec<Candidate<'a>>> {
+    fn other_paths<'a>(
+        &self,
+        request: &Routed<'a>,
+        fields: &[Field<'_>],
+    ) -> Option<Vec<Candidate<'a>>> {
         let mut paths = Vec::new();
         for reading in request.readings.iter().filter(|reading| reading.path != request.normal) {
             let unrouted = match reading.keeps_dot_segments {
@@ -245,12 +265,13 @@ impl Alternatives {
         if self.caseless.is_none() {
             return Some(paths);
         }
-        for (count, named) in overrides::paths(request.head.fields).enumerate() {
+        for (count, named) in overrides::paths(fields).enumerate() {
             if count == MAX_OVERRIDES {
                 return None;
             }
-            let others = readings(named, None)?.into_iter().map(|reading| reading.path);
-            for path in others.chain([normalize(named).ok()?.into_owned()]) {
+            let named = overrides::escape_stray_percent(named);
+            let others = readings(&named, None)?.into_iter().map(|reading| reading.path);
+            for path in others.chain([normalize(&named).ok()?.into_owned()]) {
                 let path = Cow::Owned(comparable(&path).into_owned());
                 paths.push(Candidate { path, unrouted: None });
             }

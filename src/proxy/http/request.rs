@@ -20,6 +20,7 @@ use crate::http::message::{Field, Framing, RequestHead, Version};
 use crate::http::partial::read_partial;
 use crate::http::request::parse_request;
 use crate::http::retry::is_idempotent;
+use crate::http::routed_host::RoutedHost;
 use crate::http::upgrade::Offer;
 use crate::http::{path, request_id};
 use crate::net::body::Passed;
@@ -385,8 +386,8 @@ impl Reader<'_> {
         if !route.limits.is_empty() {
             let client = LimitSubject { address: origin.client, identity: self.identity };
             let header = |name: &str| {
-                let is_believed = origin.trusted || !identity_headers.needs_trust(name);
-                limit_key(head.fields, name).filter(|_| is_believed)
+                let is_valid = identity_headers.is_valid_limit_key(name, origin);
+                limit_key(head.fields, name).filter(|_| is_valid)
             };
             request.keys = Some(route.limits.keys(client, header));
         }
@@ -416,15 +417,22 @@ impl Reader<'_> {
             .compression
             .as_deref()
             .and_then(|plan| plan.coding_for(head.fields, origin.host.unwrap_or(head.host)));
+        let disclosure = route.options.disclosure;
+        let routed =
+            if has_forward_auth(route) { RoutedHost::of(head, origin, disclosure) } else { None };
+        let (fields, origin, disclosure) = match &routed {
+            Some(routed) => (&routed.fields[..], &routed.origin, routed.disclosure),
+            None => (head.fields, origin, disclosure),
+        };
         let hop = RequestHop {
             origin,
             path: &path,
             query: head.query,
             request_id: request.texts.request_id(),
             keep_alive: route.keeps_connections,
-            disclosure: route.options.disclosure,
+            disclosure,
             hidden_cookies: hidden,
-            edits: &route.request_edits.edits,
+            edits: if origin.trusted { &route.trusted_edits } else { &*route.request_edits.edits },
             values: &|out, place| {
                 // A name that is wrong goes to nobody.
                 let user = request.shown.as_deref().and_then(Shown::user);
@@ -433,11 +441,12 @@ impl Reader<'_> {
                 route.request_edits.write(out, place, &values);
             },
         };
-        write_request(&mut request.outgoing, head, &hop);
+        write_request(&mut request.outgoing, &RequestHead { fields, ..*head }, &hop);
         Ok(())
     }
 
-    /// The connection's own address was looked at when it was accepted.
+    /// Applies the route's access list, and the rule's list to a client behind a trusted proxy. The
+    /// peer's own address is checked against the rule's list before a request gets here.
     fn may_access(&self, origin: &Origin<'_>, route: &Route) -> bool {
         let client: IpAddr = origin.client;
         route.access.allows(client) && (!origin.trusted || self.rule.access.allows(client))
@@ -447,9 +456,11 @@ impl Reader<'_> {
 /// Whether the backend gets the normal form of the path. An auth service evaluates the path with
 /// its dot segments resolved, so the backend must not get a chance to read them as names.
 fn forwards_normal_path(route: &Route, written: &str) -> bool {
-    let auth = route.options.auth.as_deref().map(|auth| &auth.by);
-    route.options.normalize_path
-        || matches!(auth, Some(AuthMethod::Forward(_))) && path::has_dot_segments(written)
+    route.options.normalize_path || has_forward_auth(route) && path::has_dot_segments(written)
+}
+
+fn has_forward_auth(route: &Route) -> bool {
+    route.options.auth.as_deref().is_some_and(|auth| matches!(auth.by, AuthMethod::Forward(_)))
 }
 
 /// The value of the header `name`, or else of a spelling that the backend may accept in its place.

@@ -11,10 +11,12 @@ use ipnet::IpNet;
 use crate::http::authority::Authority;
 use crate::http::edits::Edits;
 use crate::http::field_name::same;
+use crate::http::overrides::PATH_HEADERS;
 use crate::http::path;
 use crate::http::route::{Alternatives, Router};
 use crate::http::sticky_cookie::CookieKeys;
 use crate::http::template::{Template, Values};
+use crate::proxy::auth_plan::AuthMethod;
 use crate::proxy::http_plan::{
     HeaderEdits, HttpOptions, HttpPlan, RouteAction, RouteMatch, RoutePlan,
 };
@@ -28,6 +30,7 @@ use super::auth::Authenticator;
 use super::fault::HttpFault;
 use super::identity_headers::IdentityHeaders;
 use super::matches::{Hidden, hidden, match_plans, matches_delimiter};
+use super::protection::is_protected;
 use super::sticky::Sticky;
 use crate::http::{RequestCounts, RequestStats};
 
@@ -64,6 +67,9 @@ pub struct Route {
     pub(super) action: Action,
     pub(super) prefix: Option<PrefixChange>,
     pub(super) request_edits: RouteEdits,
+    /// The edits for a request from a trusted proxy, which may report the client address in a header
+    /// that another route sets to `{client}`.
+    pub(super) trusted_edits: Edits,
     pub(super) response_edits: RouteEdits,
     pub(super) limits: RequestLimits,
     pub(super) access: Access,
@@ -146,6 +152,8 @@ impl HttpRule {
         let mut matched = plan.routes.iter().flat_map(|route| &route.matches.headers);
         let matches_trusted_header = matched.any(|(name, _)| identity_headers.needs_trust(name));
         let reserve = |mut route: Route| {
+            route.trusted_edits = Edits::clone(&route.request_edits.edits);
+            route.trusted_edits.withhold(identity_headers.user_names().iter().map(String::as_str));
             let names = identity_headers.names().iter().map(String::as_str);
             Arc::make_mut(&mut route.request_edits.edits).withhold(names);
             Arc::new(route)
@@ -251,6 +259,7 @@ impl Route {
             action,
             prefix: PrefixChange::new(plan.strip_prefix.as_deref(), plan.rewrite_prefix.as_deref()),
             request_edits: RouteEdits::new(&plan.request_headers)?.withholding(&plan.options),
+            trusted_edits: Edits::default(),
             response_edits: RouteEdits::new(&plan.response_headers)?,
             limits: RequestLimits::new(parts.limits.iter().cloned()),
             access: Access::new(&plan.access),
@@ -274,6 +283,7 @@ impl Route {
             action: Action::Forward(groups),
             prefix: PrefixChange::new(plan.strip_prefix.as_deref(), plan.rewrite_prefix.as_deref()),
             request_edits: RouteEdits::new(&plan.request_headers)?.withholding(options),
+            trusted_edits: Edits::default(),
             response_edits: RouteEdits::new(&plan.response_headers)?,
             limits: RequestLimits::new(parts.limits.iter().cloned()),
             access: Access::new(&AccessPlan::default()),
@@ -394,6 +404,10 @@ impl RouteEdits {
         if let Some(auth) = &options.auth {
             edits.withhold(auth.backend_headers().iter().map(String::as_str));
             edits.withhold(auth.hide_credentials.then_some("Authorization"));
+            if matches!(auth.by, AuthMethod::Forward(_)) {
+                // The backend must serve the path that the auth service evaluated.
+                edits.withhold(PATH_HEADERS);
+            }
         }
         self
     }
@@ -404,15 +418,6 @@ impl RouteEdits {
             value.write(out, values);
         }
     }
-}
-
-/// Whether a route has a protection that another route of its rule may lack.
-fn is_protected(route: &RoutePlan) -> bool {
-    matches!(route.action, RouteAction::Respond { status: 400.., .. })
-        || route.access != AccessPlan::default()
-        || route.authorization.is_some()
-        || route.options.auth.is_some()
-        || !route.rate_limits.is_empty()
 }
 
 /// Whether a request could name what `value` comes to as its host. Of an empty one nothing is written.

@@ -33,7 +33,13 @@ fn alternatives(routes: &[&str], request: &str) -> Option<Vec<Alternative>> {
     let connection = Connection { peer, scheme: Scheme::Http, port: 8443 };
     let origin = Origin::new(connection, &head, &["10.0.0.0/8".parse().unwrap()]);
     let (normal, readings) = (normalize(head.path).unwrap(), readings(head.path, None).unwrap());
-    let request = Routed { head: &head, origin: &origin, normal: &normal, readings: &readings };
+    let request = Routed {
+        head: &head,
+        origin: &origin,
+        normal: &normal,
+        readings: &readings,
+        edits: Edits::NONE,
+    };
     Alternatives::new(&plans, true).find(&router, &request)
 }
 
@@ -110,4 +116,31 @@ fn the_number_of_interpretations_is_bounded() {
     let methods = "Host: a\nX-HTTP-Method: PUT, PATCH, DELETE, POST, OPTIONS";
     assert!(alternatives(&["PUT /a"], &format!("GET {path}")).is_some());
     assert_eq!(alternatives(&["PUT /a"], &format!("GET {path}\n{methods}")), None);
+}
+
+#[test]
+fn a_wildcard_route_does_not_hide_a_more_specific_host_with_a_port() {
+    let request = "GET /\nHost: c.b.a:1";
+    assert!(reaches_first(&["c.b.a:443/", "*.a/"], request));
+    assert!(reaches_first(&["*.b.a:443/", "*.a/"], request));
+    assert!(!reaches_first(&["*.a:443/", "*.a/"], request));
+}
+
+#[test]
+fn a_regex_ignores_case_unless_a_class_is_uppercase_only() {
+    for request in ["GET /admin/users", "GET /ADMIN/users"] {
+        assert!(reaches_first(&["~^/Admin/[A-Za-z]+"], request), "{request}");
+        assert!(reaches_first(&["~^/Admin/[a-z0-9A-Z]+"], request), "{request}");
+    }
+    assert!(!reaches_first(&["~^/[A-Z][a-z]+$"], "GET /page"));
+}
+
+#[test]
+fn case_trailing_slash_and_head_are_examined_in_every_combination() {
+    for method in ["GET", "HEAD"] {
+        for path in ["/secret/", "/SECRET", "/SECRET/"] {
+            let request = format!("{method} {path}");
+            assert!(reaches_first(&["GET =/secret", "GET,HEAD /"], &request), "{request}");
+        }
+    }
 }
