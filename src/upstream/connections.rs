@@ -127,14 +127,13 @@ impl PrivateScope {
         now: Instant,
         needs_http2: bool,
     ) -> Found {
-        let protocol = pool.plan().protocol;
-        let may_use_http2 = match protocol {
+        let wants_http2 = match pool.plan().protocol {
             BackendProtocol::Auto => needs_http2,
             protocol => protocol == BackendProtocol::Http2,
         };
-        match self.take(lease, now, protocol, may_use_http2) {
+        match self.take(lease, now, wants_http2) {
             Some(stream) => Found::Ready { stream, reused: true },
-            None if may_use_http2 => Found::Private(Box::new(self.clone())),
+            None if wants_http2 => Found::Private(Box::new(self.clone())),
             None => Found::NothingByHttp1,
         }
     }

@@ -16,7 +16,6 @@ use parking_lot::Mutex;
 use super::backend::{BackendCounters, Lease};
 use super::idle::IdleStream;
 use super::kept::KeptBackend;
-use super::plan::BackendProtocol;
 use super::pool::Pool;
 use crate::net::h2::SharedConnection;
 use crate::net::tls::OriginatePlan;
@@ -108,21 +107,17 @@ impl PrivateConnections {
 }
 
 impl PrivateScope {
-    /// Takes the owner's connection to the backend of `lease`, or a stream of it. The pool's
-    /// `protocol` and `may_use_http2` select the HTTP versions that are acceptable.
+    /// Takes the owner's connection to the backend of `lease`, or a stream of it. Only a
+    /// connection with the HTTP version that `wants_http2` selects is used.
     pub(super) fn take(
         &self,
         lease: &Lease,
         now: Instant,
-        protocol: BackendProtocol,
-        may_use_http2: bool,
+        wants_http2: bool,
     ) -> Option<MessageStream> {
         let destination = Destination::of(lease);
         let is_usable = |entry: &Entry| {
-            let fits = match &entry.connection {
-                Connection::Http1(..) => protocol != BackendProtocol::Http2,
-                Connection::Http2(_) => may_use_http2,
-            };
+            let fits = matches!(entry.connection, Connection::Http2(_)) == wants_http2;
             fits && entry.owner == self.owner && entry.destination == destination
         };
         let mut entries = self.entries.lock();

@@ -388,3 +388,45 @@ async fn a_login_with_proxy_authorization_works_and_is_private() {
     assert_eq!(get(&mut alice, "Proxy-Authorization: NTLM alice\r\n").await, "mailbox of alice");
     assert_strangers_are_anonymous(&proxy).await;
 }
+
+#[tokio::test]
+async fn a_grpc_call_negotiates_http2_after_a_login_over_http1() {
+    let ca = Authority::new();
+    let mut config = ca.server(TLS13, &ca.pair(&["backend.example"]));
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    let backend = crate::support::tls::backend(config, |stream| async move {
+        if stream.get_ref().1.alpn_protocol() != Some(b"h2") {
+            return serve_http1(stream).await;
+        }
+        let mut connection = h2::server::handshake(stream).await.unwrap();
+        while let Some(Ok((_, mut respond))) = connection.accept().await {
+            let response = http::Response::builder()
+                .header("content-type", "application/grpc")
+                .header("grpc-status", "0");
+            respond.send_response(response.body(()).unwrap(), true).unwrap();
+        }
+    })
+    .await;
+    let mut plan = http_plan(&[backend.address]);
+    plan.pool.backends[0].tls = Some(Arc::new(originate(Trust::Anybody, "backend.example")));
+    plan.pool.protocol = BackendProtocol::Auto;
+    let proxy = Proxy::of(plan).await;
+    let (client, connection) = h2::client::handshake(proxy.connect().await).await.unwrap();
+    tokio::spawn(connection);
+
+    let login = http::Request::get("http://a/").header("authorization", "Negotiate ticket");
+    let mut client = client.ready().await.unwrap();
+    let (response, _) = client.send_request(login.body(()).unwrap(), true).unwrap();
+    let mut body = response.await.unwrap().into_body();
+    assert_eq!(body.data().await.unwrap().unwrap(), "mailbox of kerberos");
+    while body.data().await.is_some() {}
+
+    let call = http::Request::post("http://a/mail.Box/List")
+        .header("content-type", "application/grpc")
+        .header("te", "trailers");
+    let mut client = client.ready().await.unwrap();
+    let (response, _) = client.send_request(call.body(()).unwrap(), true).unwrap();
+    let response = response.await.unwrap();
+    let status = response.headers().get("grpc-status");
+    assert!(status.is_some_and(|status| status == "0"), "{response:?}");
+}
