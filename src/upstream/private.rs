@@ -17,6 +17,7 @@ use super::backend::{BackendCounters, Lease};
 use super::idle::IdleStream;
 use super::kept::KeptBackend;
 use super::pool::Pool;
+use crate::base::time;
 use crate::net::h2::SharedConnection;
 use crate::net::tls::OriginatePlan;
 use crate::net::{MaybeTlsStream, MessageStream, SharedStream};
@@ -24,6 +25,11 @@ use crate::net::{MaybeTlsStream, MessageStream, SharedStream};
 /// Maximum number of private connections kept per client connection. Beyond it, the least recently
 /// used one is closed.
 const MAX_CONNECTIONS: usize = 32;
+/// How long an unused private connection is kept.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The idle timeout after a challenge to a request without credentials. No login has started, so
+/// the client loses nothing when the connection closes.
+const ANONYMOUS_IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Ordered from least to most recently used.
 type Entries = Arc<Mutex<Vec<Entry>>>;
@@ -59,8 +65,8 @@ struct Entry {
     connection: Connection,
     /// The last response was a challenge, so the connection expects credentials next.
     is_challenged: bool,
-    /// When the backend's `Keep-Alive` timeout is about to close the connection.
-    expires: Option<Instant>,
+    /// The end of the idle timeout.
+    expires: Instant,
 }
 
 /// Everything that determines how a connection was established.
@@ -82,6 +88,8 @@ enum Connection {
 impl PrivateConnections {
     /// The scope for a request to one of `pools`, or `None` if the request can use shared
     /// connections: it has no connection-bound credentials and continues no login.
+    ///
+    /// Also closes expired connections, including those of other owners and routes.
     pub(crate) fn scope_for<'p, I: Iterator<Item = &'p Arc<Pool>>>(
         &self,
         owner: Owner,
@@ -89,7 +97,9 @@ impl PrivateConnections {
         pools: impl Fn() -> I,
     ) -> Option<Box<PrivateScope>> {
         let backend = self.0.get().and_then(|entries| {
-            let entries = entries.lock();
+            let now = time::now();
+            let mut entries = entries.lock();
+            entries.retain(|entry| now < entry.expires);
             let index = best(&entries, has_credentials, |entry| {
                 entry.owner == owner && pools().any(|pool| pool.has(&entry.destination.backend))
             })?;
@@ -121,7 +131,7 @@ impl PrivateScope {
             fits && entry.owner == self.owner && entry.destination == destination
         };
         let mut entries = self.entries.lock();
-        entries.retain(|entry| entry.expires.is_none_or(|expires| now < expires));
+        entries.retain(|entry| now < entry.expires);
         while let Some(index) = best(&entries, self.has_credentials, is_usable) {
             let entry = entries.remove(index);
             match entry.connection {
@@ -136,7 +146,8 @@ impl PrivateScope {
                 Connection::Http2(mut connection) => {
                     // Without a free stream the connection is dropped. Its requests still complete.
                     if let Some(stream) = connection.take_stream() {
-                        entries.push(Entry { connection: Connection::Http2(connection), ..entry });
+                        let connection = Connection::Http2(connection);
+                        entries.push(Entry { connection, expires: now + IDLE_TIMEOUT, ..entry });
                         let stream: Box<dyn SharedStream> = Box::new(stream);
                         return Some(stream.into());
                     }
@@ -162,7 +173,7 @@ impl PrivateScope {
             destination: Destination::of(&lease),
             connection: Connection::Http1(stream, Arc::clone(&backend.counters)),
             is_challenged,
-            expires: (rest < u8::MAX).then(|| now + Duration::from_secs(rest.into())),
+            expires: now + idle_timeout(rest, is_challenged && !self.has_credentials),
         });
     }
 
@@ -173,7 +184,7 @@ impl PrivateScope {
             destination: Destination::of(lease),
             connection: Connection::Http2(Box::new(connection)),
             is_challenged: false,
-            expires: None,
+            expires: time::now() + IDLE_TIMEOUT,
         });
     }
 
@@ -197,6 +208,12 @@ impl Destination {
     }
 }
 
+/// How long to keep an idle HTTP/1.1 connection that the backend keeps open for `rest` seconds.
+fn idle_timeout(rest: u8, is_anonymous: bool) -> Duration {
+    let max = if is_anonymous { ANONYMOUS_IDLE_TIMEOUT } else { IDLE_TIMEOUT };
+    max.min(Duration::from_secs(rest.into()))
+}
+
 /// The index of the best entry that `matches`. Credentials go to a connection that expects them, and
 /// other requests to one that does not; the most recently used one wins a tie.
 fn best(
@@ -206,4 +223,17 @@ fn best(
 ) -> Option<usize> {
     let preferred = |entry: &Entry| entry.is_challenged == has_credentials && matches(entry);
     entries.iter().rposition(preferred).or_else(|| entries.iter().rposition(&matches))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_idle_timeout_is_bounded_and_respects_the_backend() {
+        assert_eq!(idle_timeout(u8::MAX, false), IDLE_TIMEOUT);
+        assert_eq!(idle_timeout(u8::MAX, true), ANONYMOUS_IDLE_TIMEOUT);
+        assert_eq!(idle_timeout(30, false), Duration::from_secs(30));
+        assert_eq!(idle_timeout(2, true), Duration::from_secs(2));
+    }
 }

@@ -88,6 +88,8 @@ async fn serve_http1(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
         });
         if request.contains("get /busy ") {
             status = 503;
+        } else if request.contains("get /brief ") {
+            headers.push_str("Keep-Alive: timeout=1\r\n");
         } else if request.contains("get /proxy ") && status == 401 {
             (status, headers) = (407, headers.replace("WWW-", "Proxy-"));
         }
@@ -429,4 +431,24 @@ async fn a_grpc_call_negotiates_http2_after_a_login_over_http1() {
     let response = response.await.unwrap();
     let status = response.headers().get("grpc-status");
     assert!(status.is_some_and(|status| status == "0"), "{response:?}");
+}
+
+#[tokio::test]
+async fn an_expired_connection_closes_while_its_client_uses_another_backend() {
+    let a = Site::start().await;
+    let proxy = Proxy::of(http_plan(&[a.address])).await;
+    let mut client = Client::of(&proxy).await;
+    client.ask("GET /brief HTTP/1.1\r\nHost: a\r\nAuthorization: Negotiate ticket\r\n\r\n").await;
+    a.has_open_connections(1).await;
+    // Without a challenge from the second backend, the later requests are not private.
+    let other = Backend::answering(|_| ok("public")).await;
+    proxy.reload(http_plan(&[other.address])).await;
+    let closed = async {
+        let mut ticks = tokio::time::interval(std::time::Duration::from_millis(50));
+        while a.open.load(Ordering::SeqCst) > 0 {
+            assert_eq!(get(&mut client, "").await, "public");
+            ticks.tick().await;
+        }
+    };
+    timeout(SOON, closed).await.expect("the expired connection is still open");
 }
