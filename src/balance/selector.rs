@@ -1,7 +1,7 @@
 //! The order in which one connection tries the backends.
 //!
 //! The load of a failing backend is misleading, so the load-aware policies consider it only on
-//! trial: for its weighted share of the picks, divided by its handicap. It therefore never gets more
+//! trial: for its weighted share of the picks, divided by its penalty. It therefore never gets more
 //! than round robin would send it, and it always gets enough to show that it has recovered.
 
 use super::cost::{Cost, RelativeLoad};
@@ -16,7 +16,7 @@ use super::{PickSeed, Policy, WeightedBackend};
 /// Random draws for a retry before the whole sequence is scanned.
 const DRAWS: usize = 8;
 /// A failing backend is on trial for at least 1/32 of its weighted share of the picks.
-const MAX_TRIAL_HANDICAP: u64 = 32 * PARTS;
+const MAX_TRIAL_PENALTY: u64 = 32 * PARTS;
 
 /// Connections per backend now, by index.
 pub trait Loads {
@@ -29,9 +29,14 @@ pub trait Loads {
         u64::from(self.load(index)) * PARTS
     }
 
-    /// The penalty for failures, in [`PARTS`]. A backend with more than `PARTS` is failing; see
-    /// [`super::FailureShare`].
+    /// The factor by which the load is multiplied, in [`PARTS`].
     fn handicap(&self, _index: usize) -> u64 {
+        PARTS
+    }
+
+    /// The penalty for failures, in [`PARTS`]. A backend with more than `PARTS` is failing and gets
+    /// at most its weighted share of the picks; see [`super::FailureShare`].
+    fn failure_penalty(&self, _index: usize) -> u64 {
         PARTS
     }
 
@@ -170,7 +175,7 @@ impl<L: Loads> Candidates<'_, L> {
 
     fn least(&self) -> Option<usize> {
         let start = self.start_at_healthy();
-        self.least_available(start).or_else(|| self.least_with_handicap(start))
+        self.least_available(start).or_else(|| self.least_with_penalty(start))
     }
 
     /// As [`Candidates::start`], but the turn of a failing backend goes to a random other one.
@@ -179,7 +184,7 @@ impl<L: Loads> Candidates<'_, L> {
         let count = self.selector.backends.len() as u64;
         let (mut start, mut noise) = (self.start(), self.noise);
         for _ in 0..DRAWS {
-            if count == 0 || self.loads.handicap(start) <= PARTS {
+            if count == 0 || self.loads.failure_penalty(start) <= PARTS {
                 break;
             }
             noise = mix(noise);
@@ -192,10 +197,10 @@ impl<L: Loads> Candidates<'_, L> {
     fn least_available(&self, start: usize) -> Option<usize> {
         let mut best: Option<(usize, RelativeLoad)> = None;
         for (index, backend) in self.untried(start) {
-            let handicap = self.loads.handicap(index);
-            let is_failing = handicap > PARTS;
+            let penalty = self.loads.failure_penalty(index);
+            let is_failing = penalty > PARTS;
             let total_weight = self.selector.total_weight;
-            if is_failing && !self.wins_trial(index, handicap, backend.weight, total_weight) {
+            if is_failing && !self.wins_trial(index, penalty, backend.weight, total_weight) {
                 continue;
             }
             let load = self.relative_load(index, self.loads.effective_load(index), PARTS);
@@ -212,20 +217,21 @@ impl<L: Loads> Candidates<'_, L> {
     }
 
     /// The fallback when every remaining backend is held back.
-    fn least_with_handicap(&self, start: usize) -> Option<usize> {
+    fn least_with_penalty(&self, start: usize) -> Option<usize> {
         let loads = self.untried(start).map(|(index, _)| {
-            let (parts, handicap) = (self.loads.effective_load(index), self.loads.handicap(index));
-            (index, self.relative_load(index, parts, handicap))
+            let (parts, penalty) =
+                (self.loads.effective_load(index), self.loads.failure_penalty(index));
+            (index, self.relative_load(index, parts, penalty))
         });
         let least = loads.reduce(|best, next| if next.1.less_than(best.1) { next } else { best });
         least.map(|(index, _)| index)
     }
 
     /// Whether the failing backend `index` is on trial for this pick. The probability is
-    /// `weight / total_weight`, divided by its `handicap`.
-    fn wins_trial(&self, index: usize, handicap: u64, weight: u32, total_weight: u64) -> bool {
+    /// `weight / total_weight`, divided by its `penalty`.
+    fn wins_trial(&self, index: usize, penalty: u64, weight: u32, total_weight: u64) -> bool {
         let bits = mix(!self.seed.noise ^ index as u64);
-        let bound = total_weight.saturating_mul(handicap.min(MAX_TRIAL_HANDICAP));
+        let bound = total_weight.saturating_mul(penalty.min(MAX_TRIAL_PENALTY));
         below(bits, bound) < u64::from(weight) * PARTS
     }
 
@@ -249,15 +255,15 @@ impl<L: Loads> Candidates<'_, L> {
         let Some(second) = sampler.draw_other(two, first, &self.tried) else {
             return Some(first);
         };
-        let handicaps = [first, second].map(|index| self.loads.handicap(index));
-        let takes_second = match handicaps.map(|handicap| handicap > PARTS) {
+        let penalties = [first, second].map(|index| self.loads.failure_penalty(index));
+        let takes_second = match penalties.map(|penalty| penalty > PARTS) {
             [false, false] => is_better(first, second),
-            [true, true] if handicaps[1] > handicaps[0] => false,
+            [true, true] if penalties[1] > penalties[0] => false,
             // The first draw is by weight, so a trial here stays within the weighted share.
-            [true, _] if self.wins_trial(first, handicaps[0], 1, 1) => is_better(first, second),
+            [true, _] if self.wins_trial(first, penalties[0], 1, 1) => is_better(first, second),
             [true, false] => true,
             [false, true] => false,
-            [true, true] => handicaps[1] < handicaps[0],
+            [true, true] => penalties[1] < penalties[0],
         };
         Some(if takes_second { second } else { first })
     }
@@ -265,14 +271,15 @@ impl<L: Loads> Candidates<'_, L> {
     /// What is there counts by the weight of now, and the one that is about to come by the whole one:
     /// with a tenth of its weight it would be as many as ten elsewhere, and a quiet pool would send
     /// nothing to a backend that is to warm up.
-    fn relative_load(&self, index: usize, parts: u64, handicap: u64) -> RelativeLoad {
+    fn relative_load(&self, index: usize, parts: u64, penalty: u64) -> RelativeLoad {
         let weight = self.selector.backends[index].weight;
         let whole = self.loads.whole_weight(index, weight).max(weight);
         let parts = match whole > weight {
             true => (u128::from(parts) * u128::from(whole) / u128::from(weight.max(1))) as u64,
             false => parts,
         };
-        RelativeLoad::with_one_more(parts, whole, handicap)
+        let factor = self.loads.handicap(index).saturating_mul(penalty) / PARTS;
+        RelativeLoad::with_one_more(parts, whole, factor)
     }
 
     /// Of backend `index`, by the connections of all nodes.

@@ -51,7 +51,7 @@ impl Loads for Now<'_> {
         self.0[index].load.load()
     }
 
-    fn handicap(&self, index: usize) -> u64 {
+    fn failure_penalty(&self, index: usize) -> u64 {
         self.0[index].load.failures.handicap(|| self.1)
     }
 

@@ -38,7 +38,7 @@ impl Loads for Tier {
         self.loads[index].effective_load()
     }
 
-    fn handicap(&self, index: usize) -> u64 {
+    fn failure_penalty(&self, index: usize) -> u64 {
         let age = || self.backends[index].counters.age(time::now());
         self.loads[index].failures.handicap(age)
     }

@@ -167,7 +167,7 @@ fn one_client_with_all_the_load_is_bounded() {
 #[derive(Clone, Default)]
 struct Odd {
     loads: Vec<u32>,
-    handicaps: Vec<u64>,
+    penalties: Vec<u64>,
     latencies_ms: Vec<f32>,
     warming: Option<usize>,
 }
@@ -177,8 +177,8 @@ impl Loads for Odd {
         self.loads[index]
     }
 
-    fn handicap(&self, index: usize) -> u64 {
-        self.handicaps.get(index).map_or(PARTS, |times| times * PARTS)
+    fn failure_penalty(&self, index: usize) -> u64 {
+        self.penalties.get(index).map_or(PARTS, |times| times * PARTS)
     }
 
     fn latency(&self, index: usize) -> Option<f32> {
@@ -203,12 +203,12 @@ fn shares(policy: Policy, weights: &[u32], loads: &Odd) -> Vec<u32> {
 const LOAD_AWARE: [Policy; 3] = [Policy::LeastConnections, Policy::PowerOfTwo, Policy::PeakEwma];
 
 #[test]
-fn a_failing_backend_gets_its_share_divided_by_its_handicap_whatever_the_load() {
+fn a_failing_backend_gets_its_share_divided_by_its_penalty_whatever_the_load() {
     for policy in LOAD_AWARE {
         for others in [0, 5, 100_000] {
-            for (handicap, expected) in [(2, 4700..5300), (1000, 250..380)] {
-                let (loads, handicaps) = (vec![0, others, others], vec![handicap, 1, 1]);
-                let counts = shares(policy, &[1; 3], &Odd { loads, handicaps, ..Odd::default() });
+            for (penalty, expected) in [(2, 4700..5300), (1000, 250..380)] {
+                let (loads, penalties) = (vec![0, others, others], vec![penalty, 1, 1]);
+                let counts = shares(policy, &[1; 3], &Odd { loads, penalties, ..Odd::default() });
                 assert!(expected.contains(&counts[0]), "{policy:?}, {others}: {counts:?}");
                 assert!(counts[1].abs_diff(counts[2]) < 600, "{policy:?}, {others}: {counts:?}");
             }
@@ -217,8 +217,34 @@ fn a_failing_backend_gets_its_share_divided_by_its_handicap_whatever_the_load() 
 }
 
 #[test]
+fn a_handicap_multiplies_the_load() {
+    /// The load of backend 0 counts twice.
+    struct Doubled([u32; 2]);
+
+    impl Loads for Doubled {
+        fn load(&self, index: usize) -> u32 {
+            self.0[index]
+        }
+
+        fn handicap(&self, index: usize) -> u64 {
+            [2 * PARTS, PARTS][index]
+        }
+    }
+
+    for policy in LOAD_AWARE {
+        let selector = Selector::new(policy, &backends(&[1, 1]));
+        for (loads, expected) in [(Doubled([10, 100]), 0), (Doubled([70, 100]), 1)] {
+            for number in 0..100 {
+                let first = selector.candidates(seed(number), &loads).next();
+                assert_eq!(first, Some(expected), "{policy:?}");
+            }
+        }
+    }
+}
+
+#[test]
 fn a_failing_backend_with_the_highest_load_gets_no_trial() {
-    let loads = Odd { loads: vec![9, 1, 1], handicaps: vec![2, 1, 1], ..Odd::default() };
+    let loads = Odd { loads: vec![9, 1, 1], penalties: vec![2, 1, 1], ..Odd::default() };
     for policy in LOAD_AWARE {
         assert_eq!(shares(policy, &[1; 3], &loads)[0], 0, "{policy:?}");
     }
@@ -226,7 +252,7 @@ fn a_failing_backend_with_the_highest_load_gets_no_trial() {
 
 #[test]
 fn when_all_backends_fail_the_lowest_failure_rate_is_preferred() {
-    let loads = Odd { loads: vec![0, 20], handicaps: vec![1000, 2], ..Odd::default() };
+    let loads = Odd { loads: vec![0, 20], penalties: vec![1000, 2], ..Odd::default() };
     for policy in LOAD_AWARE {
         let counts = shares(policy, &[1; 2], &loads);
         assert!((300..700).contains(&counts[0]), "{policy:?}: {counts:?}");
