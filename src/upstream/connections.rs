@@ -38,11 +38,11 @@ pub(crate) enum Found {
     },
     /// Connections that it may wait for.
     Shared(Arc<SharedBackend>),
-    /// Nothing: it needs a connection of its own.
+    /// The request needs a new connection.
     Nothing,
-    /// As before, and by HTTP/1.1 where the backend may choose.
+    /// The request needs a new connection, which must use HTTP/1.1 if the protocol is negotiated.
     NothingByHttp1,
-    /// Nothing yet: a new HTTP/2 connection is to be stored in this scope.
+    /// The request needs a new HTTP/2 connection, which is then stored in this scope.
     Private(Box<PrivateScope>),
 }
 
