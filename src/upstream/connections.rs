@@ -38,11 +38,11 @@ pub(crate) enum Found {
     },
     /// Connections that it may wait for.
     Shared(Arc<SharedBackend>),
-    /// Nothing: it needs a connection of its own.
+    /// The request needs a new connection.
     Nothing,
-    /// As before, and by HTTP/1.1 where the backend may choose.
+    /// The request needs a new connection, which must use HTTP/1.1 if the protocol is negotiated.
     NothingByHttp1,
-    /// Nothing yet: a new HTTP/2 connection is to be stored in this scope.
+    /// The request needs a new HTTP/2 connection, which is then stored in this scope.
     Private(Box<PrivateScope>),
 }
 
@@ -127,14 +127,13 @@ impl PrivateScope {
         now: Instant,
         needs_http2: bool,
     ) -> Found {
-        let protocol = pool.plan().protocol;
-        let may_use_http2 = match protocol {
+        let wants_http2 = match pool.plan().protocol {
             BackendProtocol::Auto => needs_http2,
             protocol => protocol == BackendProtocol::Http2,
         };
-        match self.take(lease, now, protocol, may_use_http2) {
+        match self.take(lease, now, wants_http2) {
             Some(stream) => Found::Ready { stream, reused: true },
-            None if may_use_http2 => Found::Private(Box::new(self.clone())),
+            None if wants_http2 => Found::Private(Box::new(self.clone())),
             None => Found::NothingByHttp1,
         }
     }

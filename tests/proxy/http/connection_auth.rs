@@ -88,6 +88,8 @@ async fn serve_http1(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
         });
         if request.contains("get /busy ") {
             status = 503;
+        } else if request.contains("get /brief ") {
+            headers.push_str("Keep-Alive: timeout=1\r\n");
         } else if request.contains("get /proxy ") && status == 401 {
             (status, headers) = (407, headers.replace("WWW-", "Proxy-"));
         }
@@ -387,4 +389,66 @@ async fn a_login_with_proxy_authorization_works_and_is_private() {
     assert!(!challenge.contains("Basic"), "other schemes stay hop-by-hop: {challenge}");
     assert_eq!(get(&mut alice, "Proxy-Authorization: NTLM alice\r\n").await, "mailbox of alice");
     assert_strangers_are_anonymous(&proxy).await;
+}
+
+#[tokio::test]
+async fn a_grpc_call_negotiates_http2_after_a_login_over_http1() {
+    let ca = Authority::new();
+    let mut config = ca.server(TLS13, &ca.pair(&["backend.example"]));
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    let backend = crate::support::tls::backend(config, |stream| async move {
+        if stream.get_ref().1.alpn_protocol() != Some(b"h2") {
+            return serve_http1(stream).await;
+        }
+        let mut connection = h2::server::handshake(stream).await.unwrap();
+        while let Some(Ok((_, mut respond))) = connection.accept().await {
+            let response = http::Response::builder()
+                .header("content-type", "application/grpc")
+                .header("grpc-status", "0");
+            respond.send_response(response.body(()).unwrap(), true).unwrap();
+        }
+    })
+    .await;
+    let mut plan = http_plan(&[backend.address]);
+    plan.pool.backends[0].tls = Some(Arc::new(originate(Trust::Anybody, "backend.example")));
+    plan.pool.protocol = BackendProtocol::Auto;
+    let proxy = Proxy::of(plan).await;
+    let (client, connection) = h2::client::handshake(proxy.connect().await).await.unwrap();
+    tokio::spawn(connection);
+
+    let login = http::Request::get("http://a/").header("authorization", "Negotiate ticket");
+    let mut client = client.ready().await.unwrap();
+    let (response, _) = client.send_request(login.body(()).unwrap(), true).unwrap();
+    let mut body = response.await.unwrap().into_body();
+    assert_eq!(body.data().await.unwrap().unwrap(), "mailbox of kerberos");
+    while body.data().await.is_some() {}
+
+    let call = http::Request::post("http://a/mail.Box/List")
+        .header("content-type", "application/grpc")
+        .header("te", "trailers");
+    let mut client = client.ready().await.unwrap();
+    let (response, _) = client.send_request(call.body(()).unwrap(), true).unwrap();
+    let response = response.await.unwrap();
+    let status = response.headers().get("grpc-status");
+    assert!(status.is_some_and(|status| status == "0"), "{response:?}");
+}
+
+#[tokio::test]
+async fn an_expired_connection_closes_while_its_client_uses_another_backend() {
+    let a = Site::start().await;
+    let proxy = Proxy::of(http_plan(&[a.address])).await;
+    let mut client = Client::of(&proxy).await;
+    client.ask("GET /brief HTTP/1.1\r\nHost: a\r\nAuthorization: Negotiate ticket\r\n\r\n").await;
+    a.has_open_connections(1).await;
+    // Without a challenge from the second backend, the later requests are not private.
+    let other = Backend::answering(|_| ok("public")).await;
+    proxy.reload(http_plan(&[other.address])).await;
+    let closed = async {
+        let mut ticks = tokio::time::interval(std::time::Duration::from_millis(50));
+        while a.open.load(Ordering::SeqCst) > 0 {
+            assert_eq!(get(&mut client, "").await, "public");
+            ticks.tick().await;
+        }
+    };
+    timeout(SOON, closed).await.expect("the expired connection is still open");
 }
