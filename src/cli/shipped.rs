@@ -1,5 +1,8 @@
 //! What is made from the command line itself for users and packages: completions and man pages.
 
+#[cfg(test)]
+mod reference;
+
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
