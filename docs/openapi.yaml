@@ -1,0 +1,1630 @@
+# The admin API of tidegate; see admin-api.md. tests/e2e/schemas/admin_api.rs checks this file against running nodes.
+openapi: 3.1.0
+info:
+  title: tidegate admin API
+  version: '1'
+  license: {name: MIT, identifier: MIT}
+  description: Every GET route also accepts HEAD. Later versions may add fields to responses. Fields that end in `_s` are in seconds, and fields that end in `_ms` are in milliseconds. The token is required only if `admin.token_file` is set.
+servers:
+  - url: http://127.0.0.1:9900
+security:
+  - {token: []}
+  - {}
+
+paths:
+  /livez:
+    get:
+      operationId: getLiveness
+      tags: [Monitoring]
+      summary: Check that the process responds
+      security: []
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/Liveness'}
+
+  /readyz:
+    get:
+      operationId: getReadiness
+      tags: [Monitoring]
+      summary: Check that the node is ready for traffic
+      security: []
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/Readiness'}
+        '503':
+          description: The node is not ready.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/Readiness'}
+
+  /metrics:
+    get:
+      operationId: getMetrics
+      tags: [Monitoring]
+      summary: Get Prometheus metrics
+      responses:
+        '200':
+          description: Success.
+          content:
+            text/plain:
+              schema: {type: string}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+
+  /api/v1/status:
+    get:
+      operationId: getStatus
+      tags: [State]
+      summary: Get the node status
+      parameters:
+        - {$ref: '#/components/parameters/nodes'}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema:
+                oneOf:
+                  - {$ref: '#/components/schemas/Status'}
+                  - {$ref: '#/components/schemas/StatusByNode'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+
+  /api/v1/members:
+    get:
+      operationId: getMembers
+      tags: [State]
+      summary: List cluster members
+      parameters:
+        - {$ref: '#/components/parameters/nodes'}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema:
+                oneOf:
+                  - {$ref: '#/components/schemas/Members'}
+                  - {$ref: '#/components/schemas/MembersByNode'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+
+  /api/v1/rules:
+    get:
+      operationId: getRules
+      tags: [State]
+      summary: List rules and their traffic
+      parameters:
+        - {$ref: '#/components/parameters/nodes'}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema:
+                oneOf:
+                  - {$ref: '#/components/schemas/Rules'}
+                  - {$ref: '#/components/schemas/RulesByNode'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+
+  /api/v1/backends:
+    get:
+      operationId: getBackends
+      tags: [State]
+      summary: List backends and their health
+      parameters:
+        - {$ref: '#/components/parameters/nodes'}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema:
+                oneOf:
+                  - {$ref: '#/components/schemas/Backends'}
+                  - {$ref: '#/components/schemas/BackendsByNode'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+
+  /api/v1/limits:
+    get:
+      operationId: getLimits
+      tags: [State]
+      summary: List rate limits
+      parameters:
+        - {$ref: '#/components/parameters/nodes'}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema:
+                oneOf:
+                  - {$ref: '#/components/schemas/Limits'}
+                  - {$ref: '#/components/schemas/LimitsByNode'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+
+  /api/v1/bans:
+    get:
+      operationId: getBans
+      tags: [State]
+      summary: List active bans
+      parameters:
+        - {$ref: '#/components/parameters/nodes'}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema:
+                oneOf:
+                  - {$ref: '#/components/schemas/Bans'}
+                  - {$ref: '#/components/schemas/BansByNode'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+    post:
+      operationId: ban
+      tags: [Overrides]
+      summary: Ban a client on all nodes
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/BanRequest'}
+            example: {client: 203.0.113.7, for: 10m}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/Done'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '408': {$ref: '#/components/responses/Timeout'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        '413': {$ref: '#/components/responses/TooLarge'}
+
+  /api/v1/limits/clients:
+    get:
+      operationId: getLimitedClients
+      tags: [State]
+      summary: List clients that limits reject or delay
+      description: With `nodes=all`, the counts of all nodes are merged into one list.
+      parameters:
+        - name: rule
+          in: query
+          description: A rule with its routes, or one limit.
+          schema: {type: string}
+        - name: client
+          in: query
+          description: A key, address or network.
+          schema: {type: string}
+        - name: limit
+          in: query
+          description: Maximum number of clients. Values above 1000 count as 1000.
+          schema: {type: integer, minimum: 0, default: 1000}
+        - {$ref: '#/components/parameters/nodes'}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/LimitedClients'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+
+  /api/v1/config:
+    get:
+      operationId: getConfig
+      tags: [State]
+      summary: Get the running configuration
+      parameters:
+        - name: changed
+          in: query
+          description: Omit default values.
+          schema: {type: boolean, default: false}
+        - name: rule
+          in: query
+          description: Show only this rule.
+          schema: {type: string}
+        - name: format
+          in: query
+          description: Response format.
+          schema: {type: string, enum: [json, yaml], default: json}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/Config'}
+            application/yaml:
+              schema: {type: string}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '404': {$ref: '#/components/responses/NotFound'}
+
+  /api/v1/peers:
+    get:
+      operationId: testPeers
+      tags: [State]
+      summary: Test UDP and TCP connectivity with every peer
+      description: Takes about 1 s, or 3 s if a peer does not respond.
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/Peers'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+
+  /api/v1/overview:
+    get:
+      operationId: getOverview
+      tags: [State]
+      summary: Get a summary of the whole cluster
+      parameters:
+        - {$ref: '#/components/parameters/origin'}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/Overview'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '503': {$ref: '#/components/responses/Stopped'}
+
+  /api/v1/overview/stream:
+    get:
+      operationId: streamOverview
+      tags: [State]
+      summary: Stream changes to the overview
+      description: The first message is an `Overview` with the current Unix time in `now`. Later messages contain only the changed fields, or chart data in `history`. If `since` is given, each `Event` is also sent, as a message named `happened`.
+      parameters:
+        - {$ref: '#/components/parameters/origin'}
+        - {$ref: '#/components/parameters/since'}
+        - {$ref: '#/components/parameters/after'}
+        - {$ref: '#/components/parameters/kind'}
+        - {$ref: '#/components/parameters/lastEventId'}
+      responses:
+        '200':
+          description: Success.
+          content:
+            text/event-stream:
+              schema: {type: string}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+
+  /api/v1/events:
+    get:
+      operationId: getEvents
+      tags: [Events]
+      summary: List the events of all nodes
+      parameters:
+        - {$ref: '#/components/parameters/since'}
+        - {$ref: '#/components/parameters/after'}
+        - {$ref: '#/components/parameters/kind'}
+        - name: wait
+          in: query
+          description: How long to wait for the first event, up to `30s`.
+          schema: {type: string, default: 0s}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/Events'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+
+  /api/v1/events/stream:
+    get:
+      operationId: streamEvents
+      tags: [Events]
+      summary: Stream the events of all nodes
+      description: The data of each message is one `Event`.
+      parameters:
+        - {$ref: '#/components/parameters/since'}
+        - {$ref: '#/components/parameters/after'}
+        - {$ref: '#/components/parameters/kind'}
+        - {$ref: '#/components/parameters/lastEventId'}
+      responses:
+        '200':
+          description: Success.
+          content:
+            text/event-stream:
+              schema: {type: string}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+
+  /api/v1/connections:
+    get:
+      operationId: getConnections
+      tags: [Connections]
+      summary: List live connections
+      parameters:
+        - name: id
+          in: query
+          description: A connection ID.
+          schema: {type: string}
+        - name: client
+          in: query
+          description: An address or network.
+          schema: {type: string}
+        - name: backend
+          in: query
+          description: A backend, as configured or by address.
+          schema: {type: string}
+        - name: rule
+          in: query
+          description: A rule name.
+          schema: {type: string}
+        - name: sort
+          in: query
+          description: Sort order.
+          schema: {type: string, enum: [bytes, upload, download, oldest, newest, idle], default: bytes}
+        - name: limit
+          in: query
+          description: Maximum number of connections per node.
+          schema: {type: integer, minimum: 0, maximum: 10000, default: 50}
+        - {$ref: '#/components/parameters/nodes'}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema:
+                oneOf:
+                  - {$ref: '#/components/schemas/Connections'}
+                  - {$ref: '#/components/schemas/ConnectionsByNode'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+
+  /api/v1/connections/kill:
+    post:
+      operationId: killConnections
+      tags: [Connections]
+      summary: Reset matching connections
+      parameters:
+        - {$ref: '#/components/parameters/nodes'}
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/KillRequest'}
+            example: {client: 203.0.113.7, rule: web}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema:
+                oneOf:
+                  - {$ref: '#/components/schemas/Killed'}
+                  - {$ref: '#/components/schemas/KilledByNode'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '408': {$ref: '#/components/responses/Timeout'}
+        '413': {$ref: '#/components/responses/TooLarge'}
+
+  /api/v1/bans/lift:
+    post:
+      operationId: unban
+      tags: [Overrides]
+      summary: Lift a ban on all nodes
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/UnbanRequest'}
+            example: {client: 203.0.113.7}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/Done'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '404': {$ref: '#/components/responses/NotFound'}
+        '408': {$ref: '#/components/responses/Timeout'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        '413': {$ref: '#/components/responses/TooLarge'}
+
+  /api/v1/backends/drain:
+    post:
+      operationId: drainBackend
+      tags: [Overrides]
+      summary: Drain a backend on all nodes
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/DrainRequest'}
+            example: {rule: web, backend: '10.0.1.1:8081', keep_last: true}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/Done'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '404': {$ref: '#/components/responses/NotFound'}
+        '408': {$ref: '#/components/responses/Timeout'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        '413': {$ref: '#/components/responses/TooLarge'}
+
+  /api/v1/backends/undrain:
+    post:
+      operationId: undrainBackend
+      tags: [Overrides]
+      summary: Return a drained backend to service on all nodes
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/UndrainRequest'}
+            example: {rule: web, backend: '10.0.1.1:8081'}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/Done'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '404': {$ref: '#/components/responses/NotFound'}
+        '408': {$ref: '#/components/responses/Timeout'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        '413': {$ref: '#/components/responses/TooLarge'}
+
+  /api/v1/backends/add:
+    post:
+      operationId: addBackend
+      tags: [Overrides]
+      summary: Add a backend on all nodes
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/AddRequest'}
+            example: {rule: web, backend: '10.0.1.1:8081', weight: 2}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/Done'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '404': {$ref: '#/components/responses/NotFound'}
+        '408': {$ref: '#/components/responses/Timeout'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        '413': {$ref: '#/components/responses/TooLarge'}
+
+  /api/v1/backends/remove:
+    post:
+      operationId: removeBackend
+      tags: [Overrides]
+      summary: Remove a backend on all nodes
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/RemoveRequest'}
+            example: {rule: web, backend: '10.0.1.1:8081'}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/Done'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '404': {$ref: '#/components/responses/NotFound'}
+        '408': {$ref: '#/components/responses/Timeout'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        '413': {$ref: '#/components/responses/TooLarge'}
+
+  /api/v1/backends/weight:
+    post:
+      operationId: setBackendWeight
+      tags: [Overrides]
+      summary: Change the weight of a backend on all nodes
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/WeightRequest'}
+            example: {rule: web, backend: '10.0.1.1:8081', weight: 3}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/Done'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '404': {$ref: '#/components/responses/NotFound'}
+        '408': {$ref: '#/components/responses/Timeout'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        '413': {$ref: '#/components/responses/TooLarge'}
+
+  /api/v1/reload:
+    post:
+      operationId: reload
+      tags: [Lifecycle]
+      summary: Reload the configuration of this node
+      responses:
+        '202':
+          description: The reload has been requested.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/ReloadStarted'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '409': {$ref: '#/components/responses/Conflict'}
+
+  /api/v1/leave:
+    post:
+      operationId: leave
+      tags: [Lifecycle]
+      summary: Leave the cluster and shut down gracefully
+      responses:
+        '202':
+          description: The shutdown has started.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/Leaving'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+
+  /api/v1/session:
+    post:
+      operationId: signIn
+      tags: [Dashboard]
+      summary: Exchange the token for a session cookie
+      description: The cookie is valid for 12 hours and allows reading. To make a change with it, a page must also send its `Origin` and the `X-Tidegate-Change` header.
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/Session'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+    delete:
+      operationId: signOut
+      tags: [Dashboard]
+      summary: Clear the session cookie
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/Session'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+
+  /:
+    get:
+      operationId: getDashboard
+      tags: [Dashboard]
+      summary: Get the dashboard
+      responses:
+        '200':
+          description: Success.
+          content:
+            text/html:
+              schema: {type: string}
+        '401':
+          description: The sign-in page.
+          content:
+            text/html:
+              schema: {type: string}
+        '403': {$ref: '#/components/responses/Forbidden'}
+
+  /dashboard/{file}:
+    get:
+      operationId: getAsset
+      tags: [Dashboard]
+      summary: Get a script or stylesheet
+      security: []
+      parameters:
+        - name: file
+          in: path
+          description: File name.
+          schema: {type: string}
+          required: true
+      responses:
+        '200':
+          description: Success.
+          content:
+            text/css:
+              schema: {type: string}
+            text/javascript:
+              schema: {type: string}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '404': {$ref: '#/components/responses/NotFound'}
+
+  /docs/:
+    get:
+      operationId: getManualContents
+      tags: [Dashboard]
+      summary: Get the table of contents of the manual
+      responses:
+        '200':
+          description: Success.
+          content:
+            text/html:
+              schema: {type: string}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+
+  /docs/search:
+    get:
+      operationId: searchManual
+      tags: [Dashboard]
+      summary: Search the manual
+      parameters:
+        - name: q
+          in: query
+          description: Words that a section must contain.
+          schema: {type: string}
+      responses:
+        '200':
+          description: Success.
+          content:
+            text/html:
+              schema: {type: string}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+
+  /docs/{page}:
+    get:
+      operationId: getManualPage
+      tags: [Dashboard]
+      summary: Get a page of the manual
+      parameters:
+        - name: page
+          in: path
+          description: File name without `.md`.
+          schema: {type: string}
+          required: true
+      responses:
+        '200':
+          description: Success.
+          content:
+            text/html:
+              schema: {type: string}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '404': {$ref: '#/components/responses/NotFound'}
+
+components:
+  securitySchemes:
+    token:
+      type: http
+      scheme: bearer
+      description: The content of `admin.token_file`.
+  parameters:
+    nodes:
+      name: nodes
+      in: query
+      description: Query every node instead of only this one.
+      schema: {type: string, enum: [all]}
+    since:
+      name: since
+      in: query
+      description: How far back to look, such as `10m`. Events default to `1h`.
+      schema: {type: string}
+    after:
+      name: after
+      in: query
+      description: The `next` cursor of an earlier response. Takes precedence over `since`.
+      schema: {type: string}
+    kind:
+      name: kind
+      in: query
+      description: Comma-separated event kinds.
+      schema: {type: string}
+    lastEventId:
+      name: Last-Event-ID
+      in: header
+      description: Resumes a stream. Takes precedence over `after`.
+      schema: {type: string}
+    origin:
+      name: origin
+      in: query
+      description: Origin of the calling page, used to compute `read_only`.
+      schema: {type: string}
+  responses:
+    BadRequest:
+      description: A parameter or the body is invalid.
+      content:
+        application/json:
+          schema: {$ref: '#/components/schemas/Error'}
+    Unauthorized:
+      description: The token is missing or wrong.
+      content:
+        application/json:
+          schema: {$ref: '#/components/schemas/Error'}
+    Forbidden:
+      description: The request failed the `Host`, `Origin` or TLS check.
+      content:
+        application/json:
+          schema: {$ref: '#/components/schemas/Error'}
+    NotFound:
+      description: The rule, route, backend, ban or page does not exist.
+      content:
+        application/json:
+          schema: {$ref: '#/components/schemas/Error'}
+    Timeout:
+      description: The body did not arrive within 10 s.
+      content:
+        application/json:
+          schema: {$ref: '#/components/schemas/Error'}
+    Conflict:
+      description: The request conflicts with the current state.
+      content:
+        application/json:
+          schema: {$ref: '#/components/schemas/Error'}
+    TooLarge:
+      description: The body exceeds 4 KiB.
+      content:
+        application/json:
+          schema: {$ref: '#/components/schemas/Error'}
+    Stopped:
+      description: The node has stopped.
+      content:
+        application/json:
+          schema: {$ref: '#/components/schemas/Error'}
+
+  schemas:
+    Error:
+      type: object
+      required: [error]
+      properties:
+        error: {type: string, description: What failed and how to fix it.}
+        last_of: {type: array, items: {type: string}, description: 'With `keep_last`, the rules and routes that would lose their last usable backend.'}
+
+    Done:
+      type: object
+      required: [done]
+      properties:
+        done: {type: string, description: What was changed.}
+
+    Liveness:
+      type: object
+      required: [alive]
+      properties:
+        alive: {type: boolean}
+
+    Readiness:
+      type: object
+      required: [ready, reasons]
+      properties:
+        ready: {type: boolean}
+        reasons: {type: array, items: {type: string}, description: Why the node is not ready.}
+
+    MissingNode:
+      type: object
+      description: A member that did not respond.
+      required: [node, why]
+      properties:
+        node: {type: string}
+        why: {type: string}
+
+    Status:
+      type: object
+      required: [node, version, uptime_s, ready, not_ready, config, connections, workers, pid, gossip, bans, overlay, certificates_fault, certificates, tickets, unserved]
+      properties:
+        node: {type: string, description: Node name.}
+        version: {type: string}
+        uptime_s: {type: number}
+        ready: {type: boolean, description: Result of `/readyz`.}
+        not_ready: {type: array, items: {type: string}, description: Why the node is not ready.}
+        config: {$ref: '#/components/schemas/ConfigStatus'}
+        connections: {type: integer, description: Live connections.}
+        workers: {type: integer, description: Worker threads.}
+        pid: {type: integer}
+        gossip: {anyOf: [{$ref: '#/components/schemas/GossipStatus'}, {type: 'null'}], description: Null without a cluster.}
+        bans: {type: integer, description: Active bans.}
+        overlay: {type: array, items: {$ref: '#/components/schemas/BackendOverride'}}
+        certificates_fault: {type: [string, 'null'], description: Why the TLS or user files on disk are not in use.}
+        certificates: {type: array, items: {$ref: '#/components/schemas/Certificate'}}
+        tickets: {$ref: '#/components/schemas/TicketStatus'}
+        unserved: {type: array, items: {$ref: '#/components/schemas/Unserved'}}
+
+    ConfigStatus:
+      type: object
+      required: [ok, digest, loaded_at, read_at, error, reloads, last_good, not_kept, changed_rules, changed_keys, unchanged, noticed, results, waits_for_restart]
+      properties:
+        ok: {type: boolean, description: Whether the last file read was valid.}
+        digest: {type: string, description: Digest of the running configuration.}
+        loaded_at: {type: string, format: date-time}
+        read_at: {type: string, format: date-time, description: 'When the file was last read, whatever the result.'}
+        error: {type: [string, 'null'], description: 'Errors in the last file read, one per line.'}
+        reloads: {type: integer, description: 'Reloads since startup, including rejected ones.'}
+        last_good: {type: [string, 'null'], format: date-time, description: 'When the running configuration was saved, if the node started from the last good one.'}
+        not_kept: {type: [string, 'null'], description: Why the configuration could not be saved as the last good one.}
+        changed_rules: {type: array, items: {$ref: '#/components/schemas/RuleChange'}}
+        changed_keys: {type: array, items: {type: string}, description: Changed keys outside the rules.}
+        unchanged: {type: boolean, description: 'The last reload found no changes, so the two lists describe the previous one.'}
+        noticed: {type: boolean, description: 'The node detected the change automatically, and no reload has been requested since.'}
+        results: {type: array, items: {$ref: '#/components/schemas/ReloadResult'}, description: 'The last eight reloads, oldest first.'}
+        waits_for_restart: {type: array, items: {type: string}, description: Changed keys that take effect only after a restart.}
+        differs_from: {type: array, items: {type: string}, description: Active peers that run a different configuration.}
+
+    ReloadResult:
+      type: object
+      description: The fields of `ConfigStatus` as they were after one reload.
+      required: [reload, error, changed_rules, changed_keys, unchanged, noticed]
+      properties:
+        reload: {type: integer, description: Number of the reload.}
+        error: {type: [string, 'null']}
+        changed_rules: {type: array, items: {$ref: '#/components/schemas/RuleChange'}}
+        changed_keys: {type: array, items: {type: string}}
+        unchanged: {type: boolean}
+        noticed: {type: boolean}
+
+    RuleChange:
+      type: object
+      required: [rule, change, keys]
+      properties:
+        rule: {type: string}
+        change: {type: string, enum: [added, changed, removed]}
+        keys: {type: array, items: {type: string}, description: Changed keys of the rule.}
+        paths: {type: array, items: {type: string}, description: 'Full path of each changed setting, such as `routes[0].retries.attempts`.'}
+
+    GossipStatus:
+      type: object
+      required: [address, authenticated, advice, alive, failed, fault, alone, state, keys, plaintext_until, cloned, keys_fault]
+      properties:
+        address: {type: string, description: Advertised address.}
+        authenticated: {type: boolean, description: Whether all gossip is encrypted and authenticated.}
+        advice: {type: string, description: What to do if it is not.}
+        alive: {type: integer, description: 'Live members, including this node.'}
+        failed: {type: integer, description: Failed members.}
+        fault: {type: [string, 'null'], description: Why the cluster rejects this node.}
+        alone: {type: [string, 'null'], description: Likely cause if this node receives nothing from its peers.}
+        state: {anyOf: [{$ref: '#/components/schemas/StateDirectory'}, {type: 'null'}], description: Null without `state_dir`.}
+        keys: {type: array, items: {type: integer}, description: 'Gossip key IDs, primary key first.'}
+        plaintext_until: {type: [string, 'null'], format: date-time, description: Until when plaintext gossip is also accepted.}
+        cloned: {type: [string, 'null'], description: Set when another process has this node's ID.}
+        keys_fault: {type: [string, 'null'], description: Why the key file is not in use.}
+
+    StateDirectory:
+      type: object
+      required: [dir, error]
+      properties:
+        dir: {type: string}
+        error: {type: [string, 'null'], description: Why the last write failed.}
+
+    BackendOverride:
+      type: object
+      required: [rule, backend, act, weight, by, since, idle]
+      properties:
+        rule: {type: string}
+        backend: {type: string}
+        act: {type: string, enum: [drain, add, remove, weight]}
+        weight: {type: [integer, 'null']}
+        by: {type: string, description: Node that issued the override.}
+        since: {type: string, format: date-time}
+        idle: {type: [string, 'null'], description: Why the override is inactive on this node.}
+
+    Certificate:
+      type: object
+      description: A certificate, CA, revocation list or OCSP response in use.
+      required: [kind, file, name, serial, expires, expires_s, trouble]
+      properties:
+        kind: {type: string, enum: [certificate, authority, revocation_list, ocsp_response]}
+        file: {type: string, description: Source file.}
+        name: {type: string, description: 'First name in the certificate, or the issuer of a revocation list.'}
+        serial: {type: string, description: Serial number in hex. Empty for a revocation list.}
+        expires: {type: string, format: date-time}
+        expires_s: {type: number, description: Expiry as Unix time.}
+        trouble: {type: [string, 'null'], description: Warning about the validity dates.}
+
+    TicketStatus:
+      type: object
+      description: TLS session ticket secrets.
+      required: [secrets, sealing_s, shared]
+      properties:
+        secrets: {type: integer, description: Number of known secrets.}
+        sealing_s: {type: [number, 'null'], description: How long the current secret has been used to encrypt tickets.}
+        shared: {type: boolean, description: Whether other nodes have the secrets.}
+
+    Unserved:
+      type: object
+      description: A rule or route without a usable backend.
+      required: [rule, why]
+      properties:
+        rule: {type: string}
+        why: {type: string}
+
+    Members:
+      type: object
+      required: [self, members]
+      properties:
+        self: {type: string, description: Name of this node. Empty without a cluster.}
+        members: {type: array, items: {$ref: '#/components/schemas/Member'}}
+
+    Member:
+      type: object
+      required: [name, address, state, self, config_digest, node_id, boot_id, version, keys, since_s, round_trip_ms, duplicate_name]
+      properties:
+        name: {type: string}
+        address: {type: string, description: Gossip address.}
+        state: {type: string, enum: [alive, suspect, failed, left]}
+        self: {type: boolean, description: Whether this is the queried node.}
+        config_digest: {type: string, description: Empty until received.}
+        node_id: {type: string}
+        boot_id: {type: string}
+        version: {type: string, description: Empty until received.}
+        keys: {type: array, items: {type: integer}, description: 'Gossip key IDs, primary key first.'}
+        since_s: {type: number, description: Time since the last state change.}
+        round_trip_ms: {type: [number, 'null'], description: Typical round trip from the queried node.}
+        duplicate_name: {type: boolean, description: Whether another active member has the same name.}
+
+    Rules:
+      type: object
+      required: [rules]
+      properties:
+        rules: {type: array, items: {$ref: '#/components/schemas/Rule'}}
+        node: {type: string, description: Node that the counters belong to.}
+
+    Rule:
+      type: object
+      description: Only HTTP rules have `http2`, `routes` and the request fields.
+      required: [name, listen, balance, active, connections, outcomes, bytes_up, bytes_down, backends_up, backends_total, panic]
+      properties:
+        name: {type: string}
+        listen: {type: array, items: {type: string}}
+        balance: {type: string, description: Load balancing algorithm.}
+        active: {type: integer, description: Live connections.}
+        connections: {type: integer, description: Connections accepted since startup.}
+        http2: {type: integer, description: Live HTTP/2 connections.}
+        outcomes: {type: object, additionalProperties: {type: integer}, description: Ended sessions by `reason`.}
+        bytes_up: {type: integer, description: Bytes from clients.}
+        bytes_down: {type: integer, description: Bytes to clients.}
+        backends_up: {type: integer, description: Usable backends.}
+        backends_total: {type: integer}
+        panic: {type: boolean, description: Whether unhealthy backends are in use because of `panic_threshold`.}
+        requests: {type: integer, description: Completed HTTP requests since startup.}
+        errors: {type: integer, description: Requests that ended with a 5xx status or an equivalent gRPC status.}
+        statuses: {type: object, additionalProperties: {type: integer}, description: 'Requests by status class, such as `2xx`.'}
+        grpc_statuses: {type: object, additionalProperties: {type: integer}, description: gRPC calls by status name.}
+        latency_ms: {$ref: '#/components/schemas/Latency'}
+        routes: {type: array, items: {$ref: '#/components/schemas/Route'}}
+
+    Route:
+      type: object
+      required: [name, requests, errors, statuses, latency_ms]
+      properties:
+        name: {type: string, description: 'Empty for the rule''s own backends, and `#none` for requests that took no route.'}
+        requests: {type: integer, description: Completed HTTP requests since startup.}
+        errors: {type: integer, description: Requests that ended with a 5xx status or an equivalent gRPC status.}
+        statuses: {type: object, additionalProperties: {type: integer}, description: 'Requests by status class, such as `2xx`.'}
+        grpc_statuses: {type: object, additionalProperties: {type: integer}, description: gRPC calls by status name.}
+        latency_ms: {$ref: '#/components/schemas/Latency'}
+        groups: {type: object, additionalProperties: {type: integer}, description: 'Weights by group name, if the route has several groups.'}
+
+    Latency:
+      type: object
+      description: Percentiles in milliseconds, or null without requests.
+      required: [p50, p99]
+      properties:
+        p50: {type: [number, 'null']}
+        p99: {type: [number, 'null']}
+
+    Backends:
+      type: object
+      required: [backends]
+      properties:
+        backends: {type: array, items: {$ref: '#/components/schemas/Backend'}}
+
+    Backend:
+      type: object
+      description: Only backends of HTTP rules have the request fields.
+      required: [rule, address, name, state, weight, backup, active, cluster_active, connections, connect_failures, last_check, votes, opinions, checked_here]
+      properties:
+        rule: {type: string, description: '`rule` or `rule/route`.'}
+        address: {type: string, description: Resolved address.}
+        name: {type: string, description: Address as configured.}
+        state: {type: string, enum: [up, down, drain, ejected]}
+        weight: {type: integer}
+        backup: {type: boolean}
+        active: {type: integer, description: Live connections of this node.}
+        cluster_active: {type: integer, description: 'Live connections of all nodes, as last reported.'}
+        limit: {type: integer, description: Current concurrency limit.}
+        connections: {type: integer, description: Connections of this node since startup.}
+        connect_failures: {type: integer}
+        requests: {type: integer, description: Completed HTTP requests since startup.}
+        errors: {type: integer, description: Requests that ended with a 5xx status or an equivalent gRPC status.}
+        statuses: {type: object, additionalProperties: {type: integer}, description: 'Requests by status class, such as `2xx`.'}
+        grpc_statuses: {type: object, additionalProperties: {type: integer}, description: gRPC calls by status name.}
+        latency_ms: {$ref: '#/components/schemas/Latency'}
+        last_check: {type: string, description: Result of the last health check. Empty before the first one.}
+        votes: {type: object, additionalProperties: {type: string, enum: [up, down]}, description: Health check result by node.}
+        opinions: {type: object, additionalProperties: {$ref: '#/components/schemas/Opinion'}, description: The same results with details.}
+        checked_here: {type: boolean, description: Whether this node checks the backend itself.}
+        circuit: {$ref: '#/components/schemas/Circuit'}
+
+    Opinion:
+      type: object
+      required: [verdict, since_s, streak, latency_ms, seq]
+      properties:
+        verdict: {type: string, enum: [up, down]}
+        since_s: {type: number, description: Time since the result last changed.}
+        streak: {type: integer, description: Consecutive checks with this result.}
+        latency_ms: {type: [number, 'null'], description: Duration of a successful check.}
+        seq: {type: integer, description: How often the result has changed.}
+
+    Circuit:
+      type: object
+      required: [state]
+      properties:
+        state: {type: string, enum: [closed, open, half_open]}
+        reason: {type: string, description: Why the circuit is open.}
+        open_s: {type: number, description: How long it has been open.}
+
+    Limits:
+      type: object
+      required: [limits]
+      properties:
+        limits: {type: array, items: {$ref: '#/components/schemas/Limit'}}
+        node: {type: string, description: Node that the counters belong to.}
+
+    Limit:
+      type: object
+      description: A rate limit, with this node's counters since startup.
+      required: [rule, scope, algorithm, counts, rate, burst, admitted, refused, keys, max_keys, untracked, spent_elsewhere, shadow, shared, levels_told, level_error, unsynced]
+      properties:
+        rule: {type: string, description: 'Name of the limit, such as `web`, `web/api` or `web#2`.'}
+        scope: {type: string, enum: [cluster, node]}
+        algorithm: {type: string, enum: [token_bucket, fixed_window]}
+        counts: {type: string, enum: [connections, requests]}
+        rate: {type: number, description: Allowed rate per second.}
+        rate_text: {type: string, description: 'The rate as configured, such as "10 per day".'}
+        burst: {type: number}
+        admitted: {type: integer}
+        refused: {type: integer}
+        keys: {type: integer, description: Tracked keys.}
+        max_keys: {type: integer}
+        untracked: {type: integer, description: Admitted without tracking because the table was full.}
+        spent_elsewhere: {type: integer, description: Tokens deducted because peers spent them.}
+        shadow: {type: boolean, description: Whether the limit only counts.}
+        shared: {type: boolean, description: Whether all clients share one allowance.}
+        levels_told: {type: integer, description: Bucket levels received from the owners of keys.}
+        level_error: {type: integer, description: 'Total difference between those levels and the local ones, in tokens.'}
+        unsynced: {type: integer, description: Total tokens that those levels did not include yet.}
+
+    LimitedClients:
+      type: object
+      required: [clients, limits, left_out, or_more, missing]
+      properties:
+        clients: {type: array, items: {$ref: '#/components/schemas/LimitedClient'}, description: Most rejected first.}
+        limits: {type: array, items: {$ref: '#/components/schemas/LimitRejections'}, description: Limits that rejected clients in the last 5 minutes.}
+        left_out: {type: integer, description: Clients omitted from the list.}
+        or_more: {type: boolean, description: Whether `left_out` is only a lower bound.}
+        missing: {type: object, additionalProperties: {type: string}, description: 'Nodes that did not respond, with the reason.'}
+
+    LimitedClient:
+      type: object
+      required: [limit, counts, by, client, refused_10s, refused_5m, last_s, asked, allowed, scope, shared, shadow, nodes]
+      properties:
+        limit: {type: string, description: Name of the limit.}
+        counts: {type: string, description: '`connections`, `requests`, `connections at once`, `requests at once`, `upload` or `download`.'}
+        by: {type: string, description: '`address`, `identity` or a header name.'}
+        client: {type: string, description: The key. A header value that may be a credential is shortened to a prefix and a fingerprint.}
+        refused_10s: {type: integer}
+        refused_5m: {type: integer}
+        last_s: {type: number, description: Time since the last rejection.}
+        asked: {type: [number, 'null'], description: 'The client''s rate per second, if known.'}
+        allowed: {type: number, description: 'The allowance, in the unit of `counts`.'}
+        allowed_text: {type: string, description: A rate limit as configured. Empty for other limits.}
+        scope: {type: string, enum: [cluster, node]}
+        shared: {type: boolean, description: Whether all clients share the allowance.}
+        shadow: {type: boolean, description: Whether the limit only counts.}
+        nodes: {type: object, additionalProperties: {type: integer}, description: Rejections in the last 5 minutes by node.}
+
+    LimitRejections:
+      type: object
+      required: [limit, counts, refused_10s, refused_5m, unnamed_5m]
+      properties:
+        limit: {type: string}
+        counts: {type: string}
+        refused_10s: {type: integer}
+        refused_5m: {type: integer}
+        unnamed_5m: {type: integer, description: Rejections of clients whose keys were not recorded.}
+
+    Bans:
+      type: object
+      required: [bans]
+      properties:
+        bans: {type: array, items: {$ref: '#/components/schemas/Ban'}}
+
+    Ban:
+      type: object
+      required: [client, left_s, expires_s, cut, by, since]
+      properties:
+        client: {type: string, description: Address or network.}
+        left_s: {type: [number, 'null'], description: 'Remaining time, or null for a permanent ban.'}
+        expires_s: {type: [number, 'null'], description: Expiry as Unix time.}
+        cut: {type: boolean, description: Whether live connections were closed.}
+        by: {type: string, description: Node that issued the ban.}
+        since: {type: string, format: date-time}
+
+    Peers:
+      type: object
+      required: [peers, absent]
+      properties:
+        peers: {type: array, items: {$ref: '#/components/schemas/Peer'}}
+        absent: {type: array, items: {$ref: '#/components/schemas/AbsentPeer'}, description: 'Failed members, and configured peers that are not members.'}
+
+    Peer:
+      type: object
+      required: [node, address, heard_s, reached, reached_back, asked, hears_s, fault_back, clock_ahead_ms, fault, unasked]
+      properties:
+        node: {type: string}
+        address: {type: string, description: Gossip address.}
+        heard_s: {type: [number, 'null'], description: Time since the last datagram from the peer.}
+        reached: {type: [boolean, 'null'], description: Whether test datagrams reached the peer.}
+        reached_back: {type: [boolean, 'null'], description: Whether its test datagrams arrived here.}
+        asked: {type: boolean, description: 'Whether the peer responded. If not, the next three fields are null.'}
+        hears_s: {type: [number, 'null'], description: Time since the peer last received a datagram from this node.}
+        fault_back: {type: [string, 'null'], description: Why the peer cannot connect to this node over TCP.}
+        clock_ahead_ms: {type: [integer, 'null'], description: How far the peer's clock is ahead.}
+        fault: {type: [string, 'null'], description: Why this node cannot connect to the peer over TCP.}
+        unasked: {type: [string, 'null'], description: Why there is no result although the peer is reachable.}
+
+    AbsentPeer:
+      type: object
+      required: [node, address, failed, heard_s, rejected, fault, refused, hangs]
+      properties:
+        node: {type: string, description: 'Name, or address if the name is unknown.'}
+        address: {type: string}
+        failed: {type: boolean, description: Whether it was a member.}
+        heard_s: {type: [number, 'null'], description: Time since its last datagram.}
+        rejected: {type: [string, 'null'], description: Why its datagrams are dropped.}
+        fault: {type: [string, 'null'], description: Why TCP connections to it fail.}
+        refused: {type: boolean, description: Whether the connection was refused.}
+        hangs: {type: boolean, description: Whether it accepts connections without responding.}
+
+    Config:
+      type: object
+      required: [digest, config, origins]
+      properties:
+        digest: {type: string}
+        config: {type: object, description: The running configuration with defaults and without secrets.}
+        origins: {type: object, additionalProperties: {type: string}, description: 'Source of each value that is not a default, by path.'}
+
+    Connections:
+      type: object
+      required: [live, total, more, unasked, connections]
+      properties:
+        live: {type: integer, description: 'All live connections, regardless of the filters.'}
+        total: {type: integer, description: Matching connections.}
+        more: {type: boolean, description: Whether the list is truncated.}
+        unasked: {type: integer, description: Connections that could not be inspected in time.}
+        connections: {type: array, items: {$ref: '#/components/schemas/Connection'}}
+
+    Connection:
+      type: object
+      required: [id, client, listener, rule, backends, protocol, state, since, age_s, bytes_up, bytes_down]
+      properties:
+        id: {type: string}
+        client: {type: string, description: 'Client address, taken from a trusted PROXY header if there is one.'}
+        listener: {type: string}
+        rule: {type: string}
+        backends: {type: array, items: {type: string}}
+        protocol: {type: string, description: '`tcp`, `http/1.1` or `http/2`.'}
+        state: {type: string, description: '`handshake`, `waiting`, `relaying`, `idle`, `reading`, `answering` or `closing`.'}
+        since: {type: string, format: date-time}
+        age_s: {type: number}
+        idle_s: {type: number, description: Time since data last moved.}
+        requests: {type: integer, description: In-flight HTTP requests.}
+        bytes_up: {type: integer, description: 'Bytes from the client. For HTTP, bodies only.'}
+        bytes_down: {type: integer, description: 'Bytes to the client. For HTTP, bodies only.'}
+        tls_version: {type: string}
+        server_name: {type: string, description: SNI name.}
+        identity: {type: string, description: Identity in the client certificate.}
+
+    Killed:
+      type: object
+      required: [killed, unasked]
+      properties:
+        killed: {type: integer, description: Connections that were reset.}
+        unasked: {type: integer, description: Connections that could not be inspected in time and remain open.}
+
+    Events:
+      type: object
+      required: [events, next, left_off, missing]
+      properties:
+        events: {type: array, items: {$ref: '#/components/schemas/Event'}, description: Oldest first.}
+        next: {type: string, description: 'Cursor for `after`, valid on any node.'}
+        left_off: {type: integer, description: Events that were discarded or did not fit in the response.}
+        missing: {type: array, items: {$ref: '#/components/schemas/MissingNode'}}
+
+    Event:
+      type: object
+      required: [id, time, node, seen_by, kind, subject, text]
+      properties:
+        id: {type: string}
+        time: {type: string, format: date-time}
+        node: {type: string, description: Node that saw the event first.}
+        seen_by: {type: array, items: {type: string}}
+        kind: {type: string, description: 'For example `node_failed`, `backend_down` or `client_banned`. Later versions may add kinds.'}
+        subject: {type: string, description: 'A node, a client or `rule/backend`.'}
+        text: {type: string}
+
+    Overview:
+      type: object
+      description: The whole cluster. Rates are per second over the last few seconds, and `since` fields are Unix times.
+      required: [node, version, read_only, verdict, rules, backends, limits, clients, nodes, bans, certificates]
+      properties:
+        node: {type: string, description: The queried node.}
+        version: {type: string}
+        read_only: {type: [string, 'null'], description: Why this client cannot make changes.}
+        verdict: {$ref: '#/components/schemas/Verdict'}
+        rules: {type: array, items: {$ref: '#/components/schemas/OverviewRule'}, description: 'Each rule, followed by its routes.'}
+        backends: {type: array, items: {$ref: '#/components/schemas/OverviewBackend'}}
+        limits: {type: array, items: {$ref: '#/components/schemas/OverviewLimit'}}
+        clients: {type: array, items: {$ref: '#/components/schemas/LimitedClient'}}
+        nodes: {type: array, items: {$ref: '#/components/schemas/OverviewNode'}}
+        bans: {type: array, items: {$ref: '#/components/schemas/Ban'}}
+        certificates: {type: array, items: {$ref: '#/components/schemas/OverviewCertificate'}, description: Earliest expiry first.}
+
+    Verdict:
+      type: object
+      required: [level, text, problems]
+      properties:
+        level: {type: string, enum: [good, warn, bad]}
+        text: {type: string, description: One-sentence summary.}
+        problems: {type: array, items: {$ref: '#/components/schemas/Problem'}, description: Worst first.}
+
+    Problem:
+      type: object
+      required: [level, text, since, since_s, section, help]
+      properties:
+        level: {type: string, enum: [good, warn, bad]}
+        text: {type: string}
+        since: {type: [number, 'null']}
+        since_s: {type: [number, 'null']}
+        section: {type: string, description: The list of the overview that has the details.}
+        help: {type: string, description: Heading in the alert runbook.}
+
+    OverviewRule:
+      type: object
+      required: [rule, route, listen, rate, errors, failing_since, p50, p99, active, limit, waiting, longest_wait_s, up, down, backends_up, backends_total]
+      properties:
+        rule: {type: string}
+        route: {type: [string, 'null'], description: 'Null for the whole rule, and empty for its own backends.'}
+        listen: {type: string}
+        rate: {type: number, description: 'Requests per second, or connections per second for a TCP rule.'}
+        errors: {type: number, description: Failures per second.}
+        failing_since: {type: [number, 'null'], description: Since when the error rate has been a problem.}
+        p50: {type: [number, 'null'], description: Latency in milliseconds.}
+        p99: {type: [number, 'null'], description: Latency in milliseconds.}
+        active: {type: [integer, 'null'], description: 'Live connections, or in-flight requests of a route that limits them.'}
+        limit: {type: [integer, 'null'], description: Concurrency limit of all nodes together.}
+        waiting: {type: integer, description: Queued connections or requests.}
+        longest_wait_s: {type: number}
+        up: {type: number, description: Bytes per second from clients.}
+        down: {type: number, description: Bytes per second to clients.}
+        backends_up: {type: integer}
+        backends_total: {type: integer}
+
+    OverviewBackend:
+      type: object
+      required: [rule, address, name, state, since, since_s, why, check, latency_ms, votes, active, limit, weight, backup]
+      properties:
+        rule: {type: string}
+        address: {type: string}
+        name: {type: string}
+        state: {type: string, enum: [up, down, drain, ejected]}
+        since: {type: [number, 'null']}
+        since_s: {type: [number, 'null']}
+        why: {type: [string, 'null'], description: Why it is not up.}
+        check: {type: string, description: Result of the last health check.}
+        latency_ms: {type: [number, 'null'], description: Duration of the last successful check.}
+        votes: {type: object, additionalProperties: {type: string, enum: [up, down]}}
+        active: {type: integer, description: Connections or requests on all nodes.}
+        limit: {type: [integer, 'null'], description: Concurrency limit on the queried node.}
+        weight: {type: integer}
+        backup: {type: boolean}
+
+    OverviewLimit:
+      type: object
+      required: [rule, counts, allowed, shared, burst, per_node, admitted, refused]
+      properties:
+        rule: {type: string}
+        counts: {type: string, enum: [connections, requests]}
+        allowed: {type: number, description: Allowed rate per second.}
+        allowed_text: {type: string, description: The rate as configured.}
+        shared: {type: boolean, description: Whether all clients share the allowance.}
+        burst: {type: number}
+        per_node: {type: boolean, description: Whether each node counts separately.}
+        admitted: {type: number}
+        refused: {type: number}
+
+    OverviewNode:
+      type: object
+      required: [name, address, own, state, since, since_s, ready, why, connections, round_trip_ms, config, drift, drift_since, version]
+      properties:
+        name: {type: string}
+        address: {type: string}
+        own: {type: boolean, description: Whether this is the queried node.}
+        state: {type: string, enum: [alive, suspect, failed, left]}
+        since: {type: number}
+        since_s: {type: number}
+        ready: {type: boolean}
+        why: {type: [string, 'null'], description: Why it is not ready or does not respond.}
+        connections: {type: [integer, 'null']}
+        round_trip_ms: {type: [number, 'null']}
+        config: {type: string, description: Configuration digest.}
+        drift: {type: boolean, description: Whether most nodes run a different configuration.}
+        drift_since: {type: [number, 'null']}
+        version: {type: string}
+
+    OverviewCertificate:
+      type: object
+      required: [kind, file, name, serial, expires, expires_s, trouble, left_s, nodes]
+      properties:
+        kind: {type: string, enum: [certificate, authority, revocation_list, ocsp_response]}
+        file: {type: string, description: Source file.}
+        name: {type: string, description: 'First name in the certificate, or the issuer of a revocation list.'}
+        serial: {type: string, description: Serial number in hex. Empty for a revocation list.}
+        expires: {type: string, format: date-time}
+        expires_s: {type: number, description: Expiry as Unix time.}
+        trouble: {type: [string, 'null'], description: Warning about the validity dates.}
+        left_s: {type: number, description: Time until expiry.}
+        nodes: {type: array, items: {type: string}, description: Nodes that use it.}
+
+    Session:
+      type: object
+      required: [change]
+      properties:
+        change: {type: [string, 'null'], description: Value for the `X-Tidegate-Change` header. Null if the listener has no token.}
+
+    ReloadStarted:
+      type: object
+      required: [reload]
+      properties:
+        reload: {type: integer, description: The reload is complete when `config.reloads` in the status reaches this number.}
+
+    Leaving:
+      type: object
+      required: [leaving]
+      properties:
+        leaving: {type: boolean}
+
+    BanRequest:
+      type: object
+      additionalProperties: false
+      required: [client]
+      properties:
+        client: {type: string, description: Address or network.}
+        for: {type: string, description: 'Duration from `1s` to one year. Without it, the ban lasts until it is lifted.'}
+        cut: {type: boolean, description: Also close the live connections.}
+        wide: {type: boolean, description: Allow a prefix shorter than /8 for IPv4 or /16 for IPv6.}
+
+    UnbanRequest:
+      type: object
+      additionalProperties: false
+      required: [client]
+      properties:
+        client: {type: string, description: Address or network.}
+
+    DrainRequest:
+      type: object
+      additionalProperties: false
+      required: [backend]
+      properties:
+        backend: {type: string, description: '`host:port` as configured, or an address that it resolves to.'}
+        rule: {type: string, description: 'Defaults to every rule that has the backend, or to the only rule.'}
+        route: {type: string, description: 'A route of the rule. `api#2` is the second group of `api`, and an empty string means the rule''s own backends.'}
+        cut: {type: boolean, description: Also close the live connections.}
+        keep_last: {type: boolean, description: Return 409 instead of taking the last usable backend out of a rule or route.}
+
+    UndrainRequest:
+      type: object
+      additionalProperties: false
+      required: [backend]
+      properties:
+        backend: {type: string, description: '`host:port` as configured, or an address that it resolves to.'}
+        rule: {type: string, description: 'Defaults to every rule that has the backend, or to the only rule.'}
+        route: {type: string, description: 'A route of the rule. `api#2` is the second group of `api`, and an empty string means the rule''s own backends.'}
+
+    AddRequest:
+      type: object
+      additionalProperties: false
+      required: [backend]
+      properties:
+        backend: {type: string, description: '`host:port`.'}
+        rule: {type: string, description: Required unless there is only one rule.}
+        route: {type: string, description: Defaults to the rule's own backends.}
+        weight: {type: integer, minimum: 0, maximum: 65535}
+
+    RemoveRequest:
+      type: object
+      additionalProperties: false
+      required: [backend]
+      properties:
+        backend: {type: string, description: '`host:port` as configured, or an address that it resolves to.'}
+        rule: {type: string, description: 'Defaults to every rule that has the backend, or to the only rule.'}
+        route: {type: string, description: 'A route of the rule. `api#2` is the second group of `api`, and an empty string means the rule''s own backends.'}
+        keep_last: {type: boolean, description: Return 409 instead of taking the last usable backend out of a rule or route.}
+
+    WeightRequest:
+      type: object
+      additionalProperties: false
+      required: [backend, weight]
+      properties:
+        backend: {type: string, description: '`host:port` as configured, or an address that it resolves to.'}
+        rule: {type: string, description: 'Defaults to every rule that has the backend, or to the only rule.'}
+        route: {type: string, description: 'A route of the rule. `api#2` is the second group of `api`, and an empty string means the rule''s own backends.'}
+        weight: {type: integer, minimum: 0, maximum: 65535}
+        keep_last: {type: boolean, description: Return 409 instead of taking the last usable backend out of a rule or route.}
+
+    KillRequest:
+      type: object
+      description: Connections must match every given field.
+      additionalProperties: false
+      minProperties: 1
+      properties:
+        id: {type: string}
+        client: {type: string, description: Address or network.}
+        backend: {type: string}
+        rule: {type: string}
+
+    StatusByNode:
+      type: object
+      description: The response with `nodes=all`.
+      required: [nodes, missing]
+      properties:
+        nodes:
+          type: array
+          items:
+            type: object
+            required: [node, answer]
+            properties:
+              node: {type: string}
+              answer: {$ref: '#/components/schemas/Status'}
+        missing: {type: array, items: {$ref: '#/components/schemas/MissingNode'}}
+
+    MembersByNode:
+      type: object
+      description: The response with `nodes=all`.
+      required: [nodes, missing]
+      properties:
+        nodes:
+          type: array
+          items:
+            type: object
+            required: [node, answer]
+            properties:
+              node: {type: string}
+              answer: {$ref: '#/components/schemas/Members'}
+        missing: {type: array, items: {$ref: '#/components/schemas/MissingNode'}}
+
+    RulesByNode:
+      type: object
+      description: The response with `nodes=all`.
+      required: [nodes, missing]
+      properties:
+        nodes:
+          type: array
+          items:
+            type: object
+            required: [node, answer]
+            properties:
+              node: {type: string}
+              answer: {$ref: '#/components/schemas/Rules'}
+        missing: {type: array, items: {$ref: '#/components/schemas/MissingNode'}}
+
+    BackendsByNode:
+      type: object
+      description: The response with `nodes=all`.
+      required: [nodes, missing]
+      properties:
+        nodes:
+          type: array
+          items:
+            type: object
+            required: [node, answer]
+            properties:
+              node: {type: string}
+              answer: {$ref: '#/components/schemas/Backends'}
+        missing: {type: array, items: {$ref: '#/components/schemas/MissingNode'}}
+
+    LimitsByNode:
+      type: object
+      description: The response with `nodes=all`.
+      required: [nodes, missing]
+      properties:
+        nodes:
+          type: array
+          items:
+            type: object
+            required: [node, answer]
+            properties:
+              node: {type: string}
+              answer: {$ref: '#/components/schemas/Limits'}
+        missing: {type: array, items: {$ref: '#/components/schemas/MissingNode'}}
+
+    BansByNode:
+      type: object
+      description: The response with `nodes=all`.
+      required: [nodes, missing]
+      properties:
+        nodes:
+          type: array
+          items:
+            type: object
+            required: [node, answer]
+            properties:
+              node: {type: string}
+              answer: {$ref: '#/components/schemas/Bans'}
+        missing: {type: array, items: {$ref: '#/components/schemas/MissingNode'}}
+
+    ConnectionsByNode:
+      type: object
+      description: The response with `nodes=all`.
+      required: [nodes, missing]
+      properties:
+        nodes:
+          type: array
+          items:
+            type: object
+            required: [node, answer]
+            properties:
+              node: {type: string}
+              answer: {$ref: '#/components/schemas/Connections'}
+        missing: {type: array, items: {$ref: '#/components/schemas/MissingNode'}}
+
+    KilledByNode:
+      type: object
+      description: The response with `nodes=all`.
+      required: [nodes, missing]
+      properties:
+        nodes:
+          type: array
+          items:
+            type: object
+            required: [node, answer]
+            properties:
+              node: {type: string}
+              answer: {$ref: '#/components/schemas/Killed'}
+        missing: {type: array, items: {$ref: '#/components/schemas/MissingNode'}}
