@@ -8,12 +8,15 @@ pub(super) const SIGN_IN: &str = include_str!("dashboard/sign-in.html");
 pub(super) const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
      img-src data:; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
+const STYLE: &str = "text/css; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// The type and the text of a file of the page.
 pub(super) fn find(path: &str) -> Option<(&'static str, &'static str)> {
     Some(match path.strip_prefix("/dashboard/")? {
-        "style.css" => ("text/css; charset=utf-8", include_str!("dashboard/style.css")),
+        "style.css" => (STYLE, include_str!("dashboard/style.css")),
+        "manual.css" => (STYLE, include_str!("manual/manual.css")),
+        "manual.js" => (SCRIPT, include_str!("manual/manual.js")),
         "main.js" => (SCRIPT, include_str!("dashboard/main.js")),
         "acts.js" => (SCRIPT, include_str!("dashboard/acts.js")),
         "dom.js" => (SCRIPT, include_str!("dashboard/dom.js")),

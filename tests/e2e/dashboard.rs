@@ -6,6 +6,7 @@ mod cluster;
 mod day;
 mod heard;
 mod legible;
+mod manual;
 mod pictures;
 mod proxied;
 mod visitor;

@@ -1,0 +1,60 @@
+//! The table of contents and the sidebar, both built from `docs/README.md`.
+
+use super::markdown::{Section, escape};
+use super::pages;
+
+/// A line of the form `- [Title](name.md): summary`.
+pub(super) struct Entry {
+    pub(super) title: &'static str,
+    pub(super) name: &'static str,
+}
+
+/// The Markdown of the table of contents, without the groups that have no built-in page.
+pub(super) fn contents() -> String {
+    let mut parts = pages::CONTENTS.split("\n## ");
+    let introduction = parts.next();
+    let groups = parts.filter(|group| entries(group).any(|entry| is_built_in(&entry)));
+    introduction.into_iter().chain(groups).collect::<Vec<_>>().join("\n## ")
+}
+
+/// Links to all pages. The `current` page, given by name and sections, also lists its headings.
+pub(super) fn sidebar(current: Option<(&str, &[Section])>) -> String {
+    let mut html = String::new();
+    for (group, entries) in groups() {
+        let items: String =
+            entries.into_iter().filter(is_built_in).map(|entry| item(&entry, current)).collect();
+        if !items.is_empty() {
+            html += &format!("<h2>{}</h2><ul>{items}</ul>", escape(group));
+        }
+    }
+    html
+}
+
+/// Each `##` heading of the table of contents, with the pages below it.
+pub(super) fn groups() -> impl Iterator<Item = (&'static str, Vec<Entry>)> {
+    let groups = pages::CONTENTS.split("\n## ").skip(1);
+    groups.map(|group| (group.lines().next().unwrap_or_default(), entries(group).collect()))
+}
+
+fn entries(group: &'static str) -> impl Iterator<Item = Entry> {
+    group.lines().filter_map(|line| {
+        let (title, rest) = line.strip_prefix("- [")?.split_once("](")?;
+        Some(Entry { title, name: rest.split_once(".md)")?.0 })
+    })
+}
+
+fn is_built_in(entry: &Entry) -> bool {
+    pages::find(entry.name).is_some()
+}
+
+fn item(entry: &Entry, current: Option<(&str, &[Section])>) -> String {
+    let (name, title) = (entry.name, escape(entry.title));
+    let Some((_, sections)) = current.filter(|(current, _)| *current == name) else {
+        return format!("<li><a href=\"{name}\">{title}</a></li>");
+    };
+    let link = |section: &Section| {
+        format!("<li><a href=\"#{}\">{}</a></li>", section.anchor, escape(&section.heading))
+    };
+    let headings: String = sections.iter().filter(|section| section.level == 2).map(link).collect();
+    format!("<li><a href=\"{name}\" aria-current=\"page\">{title}</a><ul>{headings}</ul></li>")
+}
