@@ -7,7 +7,7 @@
 #     tidegate run --config cluster-configs/http.yaml
 #     curl --cacert certs/ca.crt https://localhost:8443/apiA/users
 #
-# docs/http.md tells what routes and limits do.
+# See docs/routing.md for routes and docs/rate-limiting.md for limits.
 
 admin: { listen: "127.0.0.1:9900" }
 

@@ -8,6 +8,8 @@ mod links;
 mod monitoring;
 #[path = "support/ocsp.rs"]
 mod ocsp;
+#[path = "configuration/openapi.rs"]
+mod openapi;
 #[path = "support/pages.rs"]
 mod pages;
 
@@ -19,7 +21,7 @@ use tidegate::config::effective::{ShowOptions, show};
 use tidegate::config::{Loaded, load, parse};
 use tidegate::node::certs::{self, CertsOptions};
 
-use pages::examples;
+use pages::{all_pages, blocks, examples};
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -33,6 +35,7 @@ fn write_certificates(text: &str, dir: &Path) {
         if !["crt", "crl", "der", "html", "json"].contains(&ending) || file.exists() {
             continue;
         }
+        assert!(file.starts_with(dir), "{} must be a relative path", file.display());
         fs::create_dir_all(file.parent().unwrap()).unwrap();
         match ending {
             "crt" => {
@@ -83,27 +86,33 @@ fn load_text(text: &str) -> Result<Loaded, String> {
     Ok(loaded)
 }
 
-const PAGES: [&str; 6] = [
-    "README.md",
-    "docs/coming-from.md",
-    "docs/configuration.md",
-    "docs/reference.md",
-    "docs/http.md",
-    "docs/operations.md",
-];
-
 #[test]
 fn every_example_in_the_pages_loads() {
-    let mut seen = 0;
-    for page in PAGES {
-        for (line, text) in examples(&root().join(page)) {
+    let (mut seen, mut errors) = (0, Vec::new());
+    for page in all_pages() {
+        for (line, text) in examples(&page) {
             seen += 1;
-            if let Err(faults) = load_text(&text) {
-                panic!("{page}:{line}:\n{faults}");
+            if let Err(error) = load_text(&text.replace("/etc/tidegate/", "./")) {
+                errors.push(format!("{}:{line}:\n{error}", page.display()));
             }
         }
     }
-    assert!(seen >= 6, "only {seen} examples found: have the pages moved?");
+    assert!(errors.is_empty(), "{}", errors.join("\n"));
+    assert!(seen >= 60, "only {seen} examples found: have the pages moved?");
+}
+
+#[test]
+fn every_yaml_block_is_an_example_or_a_compose_file() {
+    for page in all_pages() {
+        let loaded = examples(&page);
+        for (line, _, text) in blocks(&page, "yaml") {
+            assert!(
+                loaded.iter().any(|(at, _)| *at == line) || text.starts_with("services:"),
+                "{}:{line}: no test loads this block; fence it as `yaml top` or `yaml rule`",
+                page.display()
+            );
+        }
+    }
 }
 
 /// Reads what `tidegate config show --file` prints of `loaded` again.

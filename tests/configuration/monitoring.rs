@@ -75,12 +75,10 @@ fn each_alert_leads_to_its_heading_in_the_runbook() {
 }
 
 #[test]
-fn what_operations_calls_worth_an_alert_has_one() {
-    let page = read("docs/operations.md");
-    let (_, table) = page.split_once("Metrics worth an alert").expect("the table is there");
-    let rows = table.lines().skip_while(|line| !line.starts_with("| `"));
-    let rows = rows.take_while(|line| line.starts_with("| `"));
-    let worth: Vec<&str> = rows.filter_map(|row| named(row).next()).collect();
+fn every_metric_that_the_runbook_names_is_used_by_a_rule() {
+    let page = read("docs/runbook.md");
+    // Every other piece is a fenced block, whose commands may query any metric.
+    let worth: BTreeSet<&str> = page.split("```").step_by(2).flat_map(named).collect();
     assert!(worth.len() > 10, "{worth:?}");
     let rules = rules();
     for metric in worth {

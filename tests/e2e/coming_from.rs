@@ -1,4 +1,4 @@
-//! What docs/coming-from.md shows of other balancers is accepted by them. (Ours: tests/configuration.rs.)
+//! What docs/migrating.md shows of other balancers is accepted by them. (Ours: tests/configuration.rs.)
 
 use std::fs;
 use std::process::Command;
@@ -19,14 +19,14 @@ fn others_accept_the_examples_of_their_own_configurations() {
         fs::copy(made, wanted).unwrap();
     }
     certs.bundle("site");
-    let page = repository().join("docs/coming-from.md");
+    let page = repository().join("docs/migrating.md");
     for (program, check) in
         [("haproxy", &["haproxy", "-c", "-f"][..]), ("nginx", &["nginx", "-t", "-c"])]
     {
         let examples = blocks(&page, program);
         assert!(!examples.is_empty(), "the page has none for {program}");
         for (line, _, text) in examples {
-            println!("docs/coming-from.md:{line}");
+            println!("docs/migrating.md:{line}");
             let file = certs.path(program);
             fs::write(&file, text.replace(&format!("/etc/{program}/"), &certs.path(""))).unwrap();
             // nginx binds its ports even to check: in a network of its own they are free.

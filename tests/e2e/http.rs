@@ -1,4 +1,4 @@
-//! The example of `docs/http.md` as it stands there, on two nodes that are a cluster, asked by curl. Only
+//! The routing example of the manual as it stands there, on two nodes that are a cluster, asked by curl. Only
 //! addresses and the place of the certificate are put in.
 
 mod auth;
@@ -17,8 +17,8 @@ use crate::harness::backend::Backend;
 use crate::harness::certs::Certs;
 use crate::harness::host::Host;
 use crate::harness::node::{Node, SOON};
-use crate::harness::{Need, binary, repository, run, turn, until};
-use crate::pages::examples;
+use crate::harness::{Need, binary, run, turn, until};
+use crate::pages::example_with;
 use crate::ports::free_port_at;
 
 const CURL: Need = Need::Tool("curl", "curl");
@@ -40,8 +40,7 @@ impl Site {
         let backends = ["a1", "a2", "b1", "b2", "rest"].map(Backend::http);
         let ips = [1, 2].map(|last| IpAddr::V4(Ipv4Addr::new(127, 0, 0, last)));
         let [https, http, gossip] = [(); 3].map(|()| free_port_at(&ips));
-        let page = examples(&repository().join("docs/http.md"));
-        let (_, example) = page.first().expect("the page begins with an example");
+        let example = example_with(&["path_prefix: /apiA", "10.0.2.9:8081"]);
         let nodes = [0, 1].map(|at| {
             let mut text = example.clone();
             let mut put = |written: &str, ours: String| {

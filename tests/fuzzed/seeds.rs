@@ -168,7 +168,10 @@ fn credentials() -> Vec<Vec<u8>> {
 /// The examples of the documentation and the shipped configurations.
 fn files() -> Vec<Vec<u8>> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let page = fs::read_to_string(root.join("docs/reference.md")).unwrap();
+    let pages = fs::read_dir(root.join("docs")).unwrap().map(|file| file.unwrap().path());
+    let mut pages: Vec<_> = pages.filter(|path| path.extension() == Some("md".as_ref())).collect();
+    pages.sort();
+    let page: String = pages.iter().map(|path| fs::read_to_string(path).unwrap()).collect();
     let blocks = page.split("```yaml").skip(1).filter_map(|rest| rest.split("\n```").next());
     let blocks = blocks.filter_map(|block| block.split_once('\n')).map(|(_, text)| text.into());
     let shipped = fs::read_dir(root.join("cluster-configs")).unwrap().map(|file| file.unwrap());

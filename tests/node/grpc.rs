@@ -1,25 +1,22 @@
-//! The example of gRPC in `docs/configuration.md`, with servers and a client of `tonic`.
+//! The example of gRPC in the manual, with servers and a client of `tonic`.
 
-use std::path::Path;
 use std::sync::atomic::Ordering::SeqCst;
 
 use bytes::Bytes;
 use tidegate::admin::api_types::Backends;
 use tonic::Code;
 
-use crate::examples::examples;
+use crate::examples::example_with;
 use crate::grpc_peers::{GrpcClient, Server};
 use crate::world::{World, host, until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_example_serves_calls_by_servers_that_say_that_they_serve() {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/configuration.md");
-    let example = examples(&page).into_iter().find(|(_, text)| text.contains("type: grpc"));
-    let (_, mut text) = example.expect("the page has an example of gRPC");
+    let mut text = example_with(&["type: grpc", "10.0.5.1:50051"]);
     let servers = [Server::start().await, Server::start().await];
     let host = host();
     for (written, ours) in [
-        ("0.0.0.0:9090", format!("{host}:8001")),
+        ("0.0.0.0:50051", format!("{host}:8001")),
         ("10.0.5.1:50051", servers[0].address.to_string()),
         ("10.0.5.2:50051", servers[1].address.to_string()),
     ] {

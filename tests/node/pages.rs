@@ -61,7 +61,7 @@ async fn the_page_of_metrics_lists_what_a_node_shows() {
     let differ: Vec<_> = documented.symmetric_difference(&shown).collect();
     assert!(differ.is_empty(), "only on the page, or only shown: {differ:?}");
 
-    let page = include_str!("../../docs/operations.md");
+    let page = include_str!("../../docs/monitoring.md");
     let rows = page.lines().filter_map(|line| line.strip_prefix("| `")?.split(" | ").next());
     let named: BTreeSet<String> =
         rows.flat_map(|names| names.split(['`', ',', ' '])).map(str::to_owned).collect();

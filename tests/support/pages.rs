@@ -1,11 +1,43 @@
 //! The examples in the documentation.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// What keys of a file, or of a rule, are shown for.
 const RULE: &str =
     "rules:\n  - name: example\n    listen: \"0.0.0.0:8080\"\n    backends: [\"127.0.0.1:8081\"]\n";
+
+/// Every Markdown page: the README, and everything under `docs/` and `deploy/`.
+pub(crate) fn all_pages() -> Vec<PathBuf> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut pages = vec![root.join("README.md")];
+    let mut directories = vec![root.join("docs"), root.join("deploy")];
+    while let Some(directory) = directories.pop() {
+        for path in fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {
+            if path.is_dir() {
+                directories.push(path);
+            } else if path.extension().is_some_and(|extension| extension == "md") {
+                pages.push(path);
+            }
+        }
+    }
+    pages.sort();
+    pages
+}
+
+/// The one example that contains all `markers`, on whichever page it is. The reference and the
+/// migration guide are skipped, because their examples combine many features.
+#[allow(dead_code, reason = "not every test binary runs an example")]
+#[track_caller]
+pub(crate) fn example_with(markers: &[&str]) -> String {
+    let mut pages = all_pages();
+    pages.retain(|page| !page.ends_with("reference.md") && !page.ends_with("migrating.md"));
+    let all = pages.iter().flat_map(|page| examples(page)).map(|(_, text)| text);
+    let mut found: Vec<_> =
+        all.filter(|text| markers.iter().all(|marker| text.contains(marker))).collect();
+    assert_eq!(found.len(), 1, "expected one example with {markers:?}, found {found:#?}");
+    found.remove(0)
+}
 
 /// The configurations that a page shows: line, and the whole file.
 pub(crate) fn examples(page: &Path) -> Vec<(usize, String)> {
@@ -14,20 +46,25 @@ pub(crate) fn examples(page: &Path) -> Vec<(usize, String)> {
 }
 
 /// The fenced blocks of a page in `language`: line, what stands behind that word, text.
+/// A block inside a list item is returned without its indentation.
 pub(crate) fn blocks(page: &Path, language: &str) -> Vec<(usize, String, String)> {
     let fence = format!("```{language}");
     let text = fs::read_to_string(page).unwrap_or_default();
     let mut blocks = Vec::new();
     let mut open: Option<(usize, String, String)> = None;
+    let mut indent = "";
     for (i, line) in text.lines().enumerate() {
         match &mut open {
             None => {
-                if let Some(word) = line.strip_prefix(&*fence) {
+                if let Some(word) = line.trim_start().strip_prefix(&*fence) {
+                    indent = &line[..line.len() - line.trim_start().len()];
                     open = Some((i + 1, word.trim().to_owned(), String::new()));
                 }
             }
-            Some(_) if line == "```" => blocks.extend(open.take()),
-            Some((_, _, block)) => *block += &format!("{line}\n"),
+            Some(_) if line.strip_prefix(indent) == Some("```") => blocks.extend(open.take()),
+            Some((_, _, block)) => {
+                *block += &format!("{}\n", line.strip_prefix(indent).unwrap_or(line))
+            }
         }
     }
     assert!(open.is_none(), "{}: a block is not closed", page.display());

@@ -84,7 +84,7 @@ pub(super) fn plan(
         // A target that is missing was reported.
         let whole = !matches!(&route.action, RouteAction::Redirect { to, .. } if to.is_empty());
         if whole && let Err(fault) = HttpRule::check(&route) {
-            diagnostics.fault(&at, fault.to_string(), "see docs/http.md for how it is written");
+            diagnostics.fault(&at, fault.to_string(), "see docs/routing.md for the syntax");
         }
         let limits = rule.rate_limit.iter().flatten().count() + route.rate_limits.len();
         if limits > MOST_REQUEST_LIMITS {

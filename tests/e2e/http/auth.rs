@@ -1,4 +1,4 @@
-//! The example of passwords in `docs/configuration.md`, with a file by `htpasswd`, an authority of a few
+//! The example of passwords in the manual, with a file by `htpasswd`, an authority of a few
 //! lines, and curl.
 
 use std::io::{BufRead, BufReader, Write};
@@ -11,8 +11,8 @@ use super::CURL;
 use crate::harness::backend::Backend;
 use crate::harness::host::Host;
 use crate::harness::node::{Node, SOON};
-use crate::harness::{Need, free_port, repository, run, turn, until};
-use crate::pages::examples;
+use crate::harness::{Need, free_port, run, turn, until};
+use crate::pages::example_with;
 
 const HTPASSWD: Need = Need::Tool("htpasswd", "apache2-utils");
 
@@ -60,10 +60,7 @@ impl Site {
         let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
         let listen = SocketAddr::new(ip, free_port(ip));
         let users = tempfile::tempdir().unwrap();
-        let pages = examples(&repository().join("docs/configuration.md"));
-        let example =
-            pages.into_iter().map(|(_, text)| text).find(|text| text.contains("htpasswd"));
-        let mut text = example.expect("the page has an example with passwords");
+        let mut text = example_with(&["htpasswd", "127.0.0.1:9091"]);
         let file = users.path().join("htpasswd").display().to_string();
         for (written, ours) in [
             ("0.0.0.0:8080", listen.to_string()),

@@ -1,4 +1,4 @@
-//! The example of `docs/configuration.md` for smaller answers, read by curl, which decodes what it gets.
+//! The example of the manual for smaller answers, read by curl, which decodes what it gets.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -9,8 +9,8 @@ use std::time::Duration;
 use super::CURL;
 use crate::harness::host::Host;
 use crate::harness::node::Node;
-use crate::harness::{free_port, repository, run, turn};
-use crate::pages::examples;
+use crate::harness::{free_port, run, turn};
+use crate::pages::example_with;
 
 /// Serves the lines of one long text, as the type that a path ends with.
 fn site() -> (SocketAddr, String) {
@@ -52,10 +52,7 @@ fn the_example_is_read_by_a_client_of_each_coding() {
     let (backend, text) = site();
     let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
     let listen = SocketAddr::new(ip, free_port(ip));
-    let pages = examples(&repository().join("docs/configuration.md"));
-    let mut all = pages.into_iter().map(|(_, text)| text);
-    let example = all.find(|text| text.contains("compression: {"));
-    let mut example = example.expect("the page has an example of compression");
+    let mut example = example_with(&["compression: {"]);
     for (written, ours) in
         [("0.0.0.0:8080", listen.to_string()), ("127.0.0.1:8081", backend.to_string())]
     {

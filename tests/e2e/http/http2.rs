@@ -1,4 +1,4 @@
-//! The example of HTTP/2 in `docs/configuration.md`, asked by curl, nghttp and h2load.
+//! The example of HTTP/2 in the manual, asked by curl, nghttp and h2load.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::process::Command;
@@ -9,8 +9,8 @@ use crate::harness::backend::Backend;
 use crate::harness::certs::Certs;
 use crate::harness::host::Host;
 use crate::harness::node::{Node, SOON};
-use crate::harness::{Need, free_port, repository, run, turn, until};
-use crate::pages::examples;
+use crate::harness::{Need, free_port, run, turn, until};
+use crate::pages::example_with;
 
 const NGHTTP: Need = Need::Tool("nghttp", "nghttp2-client");
 const H2LOAD: Need = Need::Tool("h2load", "nghttp2-client");
@@ -28,10 +28,7 @@ impl Site {
         let (backend, certs) = (Backend::http("b"), Certs::make());
         let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
         let [sealed, plain] = [(); 2].map(|()| SocketAddr::new(ip, free_port(ip)));
-        let pages = examples(&repository().join("docs/configuration.md"));
-        let example =
-            pages.into_iter().map(|(_, text)| text).find(|text| text.contains("max_streams"));
-        let mut text = example.expect("the page has an example of HTTP/2");
+        let mut text = example_with(&["max_streams"]);
         for (written, ours) in [
             ("0.0.0.0:8443", sealed.to_string()),
             ("0.0.0.0:8080", plain.to_string()),

@@ -1,4 +1,4 @@
-//! The example of `docs/http.md` for clients that keep their backend, on three nodes, asked by curl with
+//! The example of the manual for clients that keep their backend, on three nodes, asked by curl with
 //! its cookie jars.
 
 use std::fs;
@@ -12,8 +12,8 @@ use super::CURL;
 use crate::harness::backend::Backend;
 use crate::harness::host::Host;
 use crate::harness::node::{Node, SOON};
-use crate::harness::{binary, repository, run, turn, until};
-use crate::pages::examples;
+use crate::harness::{binary, run, turn, until};
+use crate::pages::example_with;
 use crate::ports::free_port_at;
 
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
@@ -34,9 +34,7 @@ impl Shop {
         let backends: Vec<_> = ["s1", "s2", "s3"].map(Backend::http).into();
         let ips = [1, 2, 3].map(|last| IpAddr::V4(Ipv4Addr::new(127, 0, 0, last)));
         let [port, gossip] = [(); 2].map(|()| free_port_at(&ips));
-        let page = examples(&repository().join("docs/http.md"));
-        let example = page.into_iter().find(|(_, text)| text.contains("sticky:"));
-        let (_, mut example) = example.expect("the page has an example with `sticky`");
+        let mut example = example_with(&["sticky:", "10.0.3.1:8081"]);
         for (written, backend) in
             ["10.0.3.1:8081", "10.0.3.2:8081", "10.0.3.3:8081"].iter().zip(&backends)
         {

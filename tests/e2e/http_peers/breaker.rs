@@ -1,4 +1,4 @@
-//! The circuit breaker of `docs/http.md` on three nodes, whose clients ask without a pause, before a
+//! The circuit breaker of the manual on three nodes, whose clients ask without a pause, before a
 //! backend that answers with errors and counts what reaches it.
 
 use std::io::{BufRead, BufReader, Write};
@@ -12,7 +12,8 @@ use crate::harness::host::Host;
 use crate::harness::load::Load;
 use crate::harness::node::{Node, SOON};
 use crate::harness::trio::Trio;
-use crate::harness::{report, repository, turn, until};
+use crate::harness::{report, turn, until};
+use crate::pages::example_with;
 
 /// What a request takes there: long enough for two to meet.
 const ANSWER: Duration = Duration::from_millis(200);
@@ -68,8 +69,9 @@ impl Counting {
 
 /// The example of the page, with a shorter time.
 fn example(open_for: &str) -> String {
-    let page = std::fs::read_to_string(repository().join("docs/http.md")).unwrap();
-    let line = page.lines().find(|line| line.starts_with("circuit_breaker: ")).expect("an example");
+    let example = example_with(&["circuit_breaker: "]);
+    let mut lines = example.lines().map(str::trim_start);
+    let line = lines.find(|line| line.starts_with("circuit_breaker: ")).expect("an example");
     assert!(line.contains("open_for: 10s"));
     line.replace("10s", open_for)
 }

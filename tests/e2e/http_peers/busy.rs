@@ -1,9 +1,7 @@
 //! Backends that have too much to do, or fail fast: HAProxy that lets only some requests through to its
 //! server, and nginx that answers 500. The configuration is the example of the documentation.
 
-use std::fs;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::process::Command;
 use std::thread;
 use std::time::Duration;
@@ -12,19 +10,18 @@ use crate::harness::backend::Backend;
 use crate::harness::host::Host;
 use crate::harness::node::Node;
 use crate::harness::server::{HAPROXY, NGINX, Server, loopback};
-use crate::harness::{Need, report, repository, run, turn};
+use crate::harness::{Need, report, run, turn};
+use crate::pages::example_with;
 
 const NEEDS: [Need; 4] = [Need::Tool("wrk", "wrk"), HAPROXY, NGINX[0], NGINX[1]];
 /// Requests that each backend works at.
 const AT_ONCE: u64 = 8;
 
-/// The example of `docs/configuration.md` with these backends, and where it listens.
+/// The example of the manual with these backends, and where it listens.
 fn example(backends: [SocketAddr; 2]) -> (Node, SocketAddr) {
-    let page = fs::read_to_string(Path::new(repository()).join("docs/configuration.md")).unwrap();
-    let example = page.split("```").find(|block| block.contains("balance: peak_ewma")).unwrap();
+    let example = example_with(&["balance: peak_ewma"]);
     let web = loopback();
     let text = example
-        .trim_start_matches("yaml\n")
         .replace("0.0.0.0:8080", &web.to_string())
         .replace("10.0.1.1:8081", &backends[0].to_string())
         .replace("10.0.1.2:8081", &backends[1].to_string());

@@ -1,4 +1,4 @@
-//! The example of `docs/configuration.md` for backends that speak HTTP/2, before HAProxy.
+//! The example of the manual for backends that speak HTTP/2, before HAProxy.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -6,8 +6,8 @@ use crate::harness::certs::Certs;
 use crate::harness::host::Host;
 use crate::harness::node::Node;
 use crate::harness::server::{HAPROXY, Server, loopback};
-use crate::harness::{Need, free_port, repository, turn};
-use crate::pages::examples;
+use crate::harness::{Need, free_port, turn};
+use crate::pages::example_with;
 
 #[test]
 #[ignore = "needs haproxy: run with cargo test --test e2e -- --ignored"]
@@ -25,10 +25,7 @@ fn the_example_is_served_by_the_version_that_it_names() {
     let _haproxy = Server::haproxy(plain, &sections);
     let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
     let listen = SocketAddr::new(ip, free_port(ip));
-    let pages = examples(&repository().join("docs/configuration.md"));
-    let mut all = pages.into_iter().map(|(_, text)| text);
-    let example = all.find(|text| text.contains("backend_protocol: auto"));
-    let mut example = example.expect("the page has an example of backends by HTTP/2");
+    let mut example = example_with(&["backend_protocol: auto"]);
     for (written, ours) in [
         ("0.0.0.0:8080", listen.to_string()),
         ("\"10.0.1.1:8081\", \"10.0.1.2:8081\"", format!("\"{plain}\"")),

@@ -14,8 +14,8 @@ use crate::harness::backend::Backend;
 use crate::harness::host::Host;
 use crate::harness::node::Node;
 use crate::harness::server::{NGINX, Server, directory, loopback, text};
-use crate::harness::{Need, report, repository, run, turn};
-use crate::pages::examples;
+use crate::harness::{Need, report, run, turn};
+use crate::pages::example_with;
 use crate::tls::{curl, rule};
 
 /// nginx that refuses every request in its own words, and what it writes of each.
@@ -118,9 +118,7 @@ fn the_example_of_the_page_hides_a_backend_that_refuses() {
     let needs = [NGINX[0], NGINX[1], Need::Tool("curl", "curl")];
     let Some(_turn) = turn(&needs) else { return };
     let (refusing, good) = (Refusing::start(), Backend::http("good"));
-    let page = examples(&repository().join("docs/configuration.md"));
-    let example = page.into_iter().find(|(_, text)| text.contains("retries:"));
-    let (_, mut example) = example.expect("the page shows retries");
+    let mut example = example_with(&["retries:", "10.0.1.1:8081"]);
     let web = loopback();
     for (written, ours) in [
         ("0.0.0.0:8080", web),

@@ -1,4 +1,4 @@
-//! Every example of TLS in `docs/reference.md`, run as it stands there: clients that others wrote in
+//! Every example of TLS in the manual, run as it stands there: clients that others wrote in
 //! front, and servers that others wrote behind. Only addresses and the place of the files are put in.
 
 use std::collections::BTreeSet;
@@ -24,14 +24,17 @@ const P256: [&str; 3] = ["ec", "-pkeyopt", "ec_paramgen_curve:P-256"];
 fn every_example_of_tls_does_what_its_page_says() {
     let Some(_turn) = turn(&NEEDS) else { return };
     let mut driven = Vec::new();
-    for (line, text) in examples(&repository().join("docs/reference.md")) {
+    let on_page = |page: &'static str| {
+        examples(&repository().join(page)).into_iter().map(move |(line, text)| (page, line, text))
+    };
+    for (page, line, text) in ["docs/tls.md", "docs/client-ip.md"].into_iter().flat_map(on_page) {
         let sealed = ["tls:", "proxy_protocol:"].iter().any(|key| text.contains(key));
-        // The one with every key has several rules; it is loaded by another test.
+        // Examples with several rules are loaded by another test.
         if !sealed || text.matches("listen:").count() != 1 {
             continue;
         }
         let name = text.lines().find_map(|line| line.trim().strip_prefix("- name: ")).unwrap();
-        println!("docs/reference.md:{line}: {name}");
+        println!("{page}:{line}: {name}");
         match name {
             "example" => tls_ends_here(&text),
             "web" => names_have_certificates_of_their_own(&text),
@@ -41,7 +44,7 @@ fn every_example_of_tls_does_what_its_page_says() {
             "api" => clients_show_certificates_and_go_where_they_may(&text),
             "partners" => clients_may_show_certificates(&text),
             "behind" => proxy_headers_come_and_go(&text),
-            other => panic!("docs/reference.md:{line}: nothing drives `{other}`"),
+            other => panic!("{page}:{line}: nothing drives `{other}`"),
         }
         driven.push(name.to_owned());
     }

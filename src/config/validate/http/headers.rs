@@ -20,7 +20,7 @@ pub(super) fn plan(
         remove: written.remove.iter().flatten().map(|name| name.to_ascii_lowercase()).collect(),
     };
     if let Err(fault) = HttpRule::check_edits(&edits) {
-        let remedy = "see docs/http.md for how it is written";
+        let remedy = "see docs/routing.md for the syntax";
         diagnostics.fault(&context.field(key), fault.to_string(), remedy);
         return HeaderEdits::default();
     }
