@@ -1,4 +1,4 @@
-//! `tidegate config show`: what a node runs, or what a file comes to.
+//! `tidegate config`: the effective configuration of a node or a file, and the JSON Schema.
 
 use std::path::{Path, PathBuf};
 
@@ -14,6 +14,8 @@ use super::running::{JsonArgs, NodeArgs, client, with_query};
 pub(super) enum ConfigCommand {
     /// What a node runs, with every default filled in and without secrets; `tidegate check` takes it
     Show(ShowArgs),
+    /// Print a JSON Schema of the configuration file, for completion and validation in editors
+    Schema,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -43,7 +45,10 @@ enum Format {
 }
 
 pub(super) fn run(command: &ConfigCommand) -> Result<(), Fault> {
-    let ConfigCommand::Show(args) = command;
+    let args = match command {
+        ConfigCommand::Show(args) => args,
+        ConfigCommand::Schema => return print(&format!("{:#}\n", config::json_schema())),
+    };
     match &args.file {
         Some(file) => show_file(file, args),
         None => show_running(args),

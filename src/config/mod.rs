@@ -20,6 +20,7 @@ mod file_set;
 mod file_watch;
 mod guard;
 mod joined;
+mod json_schema;
 pub mod plan;
 mod positions;
 mod scalars;
@@ -44,6 +45,8 @@ use std::path::Path;
 pub use fault::{Fault, Faults};
 pub use file_set::{FileFingerprints, FileSetWatcher};
 pub use file_watch::FileWatcher;
+#[doc(hidden)]
+pub use json_schema::json_schema;
 pub use plan::{AdminPlan, LogFormat, LogPlan, Plan, ReadFrom};
 pub use schema_check::nearest;
 pub use source::{Copies, Source};

@@ -1,0 +1,189 @@
+//! Translates the table in `schema.rs` into a JSON Schema (draft 2020-12) for editors.
+//!
+//! The result describes the documented spelling of keys and values. The loader is more lenient (it
+//! ignores case, for example), and only the loader checks files and conflicts between keys.
+
+mod descriptions;
+mod formats;
+#[cfg(test)]
+mod tests;
+
+use serde_json::{Map, Value, json};
+
+use super::schema::{self, Key, Kind, Presence, Word};
+use descriptions::{Reference, Scope};
+
+/// The JSON Schema of a configuration file.
+pub fn json_schema() -> Value {
+    let mut builder = Builder { reference: Reference::load(), definitions: Map::new() };
+    let mut root = builder.object(schema::FILE, &Scope::top_level());
+    let variable = json!({ "type": "string", "pattern": r"\$\{.+\}" });
+    builder.definitions.insert("variable".to_owned(), variable);
+    // In a configuration directory, the rules may be in another file.
+    root.remove("required");
+    let mut root = Value::from(root);
+    root["$schema"] = "https://json-schema.org/draft/2020-12/schema".into();
+    root["title"] = "tidegate configuration".into();
+    root["patternProperties"] = json!({ "^x-": true });
+    root["$defs"] = builder.definitions.into();
+    root
+}
+
+struct Builder {
+    reference: Reference,
+    definitions: Map<String, Value>,
+}
+
+impl Builder {
+    fn object(&mut self, keys: &[Key], scope: &Scope) -> Map<String, Value> {
+        let (mut properties, mut required) = (Map::new(), Vec::new());
+        let mut object = Map::new();
+        for key in keys {
+            let Some(property) = self.property(key, scope) else { continue };
+            properties.insert(key.name.to_owned(), property);
+            match key.presence {
+                Presence::Required(_) => required.push(key.name),
+                Presence::Listed(_, unless) => {
+                    object.insert("anyOf".to_owned(), requires_one_of(&[key.name, unless]).into());
+                }
+                _ => {}
+            }
+        }
+        // The one alias of a key; see `schema_check/rate.rs`.
+        if properties.contains_key("requests_per_second") {
+            properties.insert("algorithm".to_owned(), properties["type"].clone());
+        }
+        object.insert("type".to_owned(), "object".into());
+        object.insert("properties".to_owned(), properties.into());
+        object.insert("additionalProperties".to_owned(), false.into());
+        if !required.is_empty() {
+            object.insert("required".to_owned(), required.into());
+        }
+        object
+    }
+
+    /// Returns `None` for a reserved key.
+    fn property(&mut self, key: &Key, scope: &Scope) -> Option<Value> {
+        let (kind, may_be_empty) = match &key.presence {
+            Presence::Optional(kind) | Presence::NoOp(kind) => (kind, true),
+            Presence::Guard(kind, guard) => (kind, guard.unless.is_some()),
+            Presence::Required(kind) | Presence::Listed(kind, _) => (kind, false),
+            Presence::Later => return None,
+        };
+        let mut forms = self.forms(kind, &self.reference.enter(scope, key.name));
+        let needs_items = matches!(
+            key.presence,
+            Presence::Required(_) | Presence::Guard(Kind::NonEmptyList(_) | Kind::OneOrMore(_), _)
+        );
+        for list in forms.iter_mut().filter(|form| needs_items && form["type"] == "array") {
+            list["minItems"] = 1.into();
+        }
+        if may_be_empty {
+            forms.push(json!({ "type": "null" }));
+        }
+        let mut property = any_of(forms);
+        if let Some(description) = self.reference.describe(scope, key.name) {
+            property["description"] = description.into();
+        }
+        Some(property)
+    }
+
+    /// The alternative ways to write a value of this kind.
+    fn forms(&mut self, kind: &Kind, scope: &Scope) -> Vec<Value> {
+        let text = || json!({ "type": ["string", "number", "boolean"] });
+        let map = |values: Value| json!({ "type": "object", "additionalProperties": values });
+        match kind {
+            Kind::Bool => or_variable(vec![
+                json!({ "type": "boolean" }),
+                json!({ "type": "string", "pattern": "^(yes|no|on|off)$" }),
+            ]),
+            Kind::Int(min, max) => {
+                or_variable(vec![json!({ "type": "integer", "minimum": min, "maximum": max })])
+            }
+            Kind::Rate => or_variable(vec![json!({ "type": "number", "exclusiveMinimum": 0 })]),
+            Kind::Ratio => or_variable(formats::percentage()),
+            Kind::Text(parser) => formats::of(*parser).map_or_else(|| vec![text()], or_variable),
+            Kind::Verbatim(_) | Kind::Secret(_) => vec![text()],
+            Kind::Path => vec![json!({ "type": "string", "minLength": 1 })],
+            Kind::Words(words) => or_variable(keywords(words)),
+            Kind::List(item) | Kind::NonEmptyList(item) | Kind::OneOrMore(item) => {
+                list_or_single(self.forms(item, scope))
+            }
+            Kind::Section(keys) => vec![self.section(keys, &[], scope)],
+            Kind::AnyOf(wanted, keys) => vec![self.section(keys, wanted, scope)],
+            Kind::Shorthand(keys) => {
+                let mut forms = vec![self.section(keys, &[], scope)];
+                if let Presence::Required(first) | Presence::Optional(first) = &keys[0].presence {
+                    forms.extend(self.forms(first, scope));
+                }
+                forms
+            }
+            Kind::TextOr(_, keys) => {
+                vec![self.section(keys, &[], scope), json!({ "type": "string" })]
+            }
+            Kind::Pairs(..) => vec![map(text())],
+            Kind::PairsOfMore(..) => vec![map(any_of(list_or_single(vec![text()])))],
+            Kind::Map(_, values) => vec![map(any_of(self.forms(values, scope)))],
+            Kind::Disabled => vec![disabled()],
+        }
+    }
+
+    /// Adds a section to `$defs` and returns a reference to it. The section must contain one of the
+    /// `wanted` keys, if there are any.
+    fn section(&mut self, keys: &[Key], wanted: &[&str], scope: &Scope) -> Value {
+        let mut object = Value::from(self.object(keys, scope));
+        if !wanted.is_empty() {
+            let mut alternatives = requires_one_of(wanted);
+            alternatives.push(disabled());
+            object["anyOf"] = alternatives.into();
+        }
+        // Sections of one name can differ: `http` has fewer keys on a route than on a rule.
+        let mut name = scope.name();
+        while self.definitions.get(&name).is_some_and(|other| *other != object) {
+            name.push('_');
+        }
+        let reference = json!({ "$ref": format!("#/$defs/{name}") });
+        self.definitions.insert(name, object);
+        reference
+    }
+}
+
+fn keywords(words: &[Word]) -> Vec<Value> {
+    let (mut names, mut forms) = (Vec::new(), Vec::new());
+    for word in words {
+        match word {
+            Word::Now(name) | Word::Alias(name, _) => names.push(*name),
+            Word::Prefix(prefix, ..) => {
+                forms.push(json!({ "type": "string", "pattern": format!("^{prefix}.") }));
+            }
+        }
+    }
+    forms.insert(0, json!({ "enum": names }));
+    forms
+}
+
+fn list_or_single(mut forms: Vec<Value>) -> Vec<Value> {
+    forms.insert(0, json!({ "type": "array", "items": any_of(forms.clone()) }));
+    forms
+}
+
+fn or_variable(mut forms: Vec<Value>) -> Vec<Value> {
+    forms.push(json!({ "$ref": "#/$defs/variable" }));
+    forms
+}
+
+fn any_of(mut forms: Vec<Value>) -> Value {
+    if forms.len() == 1 { forms.remove(0) } else { json!({ "anyOf": forms }) }
+}
+
+fn requires_one_of(keys: &[&str]) -> Vec<Value> {
+    keys.iter().map(|key| json!({ "required": [key] })).collect()
+}
+
+fn disabled() -> Value {
+    json!({
+        "type": "object",
+        "properties": { "enabled": { "enum": [false, "no", "off"] } },
+        "required": ["enabled"],
+    })
+}
