@@ -38,6 +38,7 @@ mod pages;
 #[path = "../support/ports.rs"]
 mod ports;
 mod reload;
+mod schemas;
 mod service;
 mod tls;
 mod top;

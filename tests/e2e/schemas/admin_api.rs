@@ -1,0 +1,295 @@
+//! Calls every operation of docs/openapi.yaml on running nodes, and validates the requests and the
+//! responses against that file.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
+use std::process::Command;
+
+use serde_json::{Value, json};
+
+use super::{PYTHON, assert_valid, validate};
+use crate::harness::backend::Backend;
+use crate::harness::certs::Certs;
+use crate::harness::host::Host;
+use crate::harness::node::{Node, SOON};
+use crate::harness::server::{Server, directory, loopback, text};
+use crate::harness::{binary, load, repository, turn, until};
+
+const TOKEN: &str = "Authorization: Bearer secret\r\n";
+
+struct Response {
+    status: u16,
+    headers: Vec<String>,
+    /// Of a stream, the data of its first message.
+    body: String,
+}
+
+impl Response {
+    fn header(&self, name: &str) -> &str {
+        let mut values = self.headers.iter().filter_map(|line| line.strip_prefix(name));
+        values.find_map(|rest| rest.strip_prefix(": ")).unwrap_or_default()
+    }
+}
+
+/// Sends `request` ("METHOD /target"). HTTP/1.0 keeps streams free of chunk framing.
+fn send(admin: SocketAddr, request: &str, headers: &str, body: &str) -> Response {
+    let mut stream = TcpStream::connect(admin).unwrap();
+    stream.set_read_timeout(Some(SOON)).unwrap();
+    let length = body.len();
+    let message = format!(
+        "{request} HTTP/1.0\r\nHost: {admin}\r\n{headers}Content-Length: {length}\r\n\r\n{body}"
+    );
+    stream.write_all(message.as_bytes()).unwrap();
+    let mut reader = BufReader::new(stream);
+    let lines = reader.by_ref().lines().map(Result::unwrap);
+    let headers: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
+    let status = headers[0].split(' ').nth(1).unwrap().parse().unwrap();
+    let mut response = Response { status, headers, body: String::new() };
+    if response.header("content-type") == "text/event-stream" {
+        let data = |line: String| line.strip_prefix("data: ").map(str::to_owned);
+        response.body = reader.lines().map(Result::unwrap).find_map(data).unwrap();
+    } else {
+        let length = response.header("content-length").parse().unwrap();
+        reader.take(length).read_to_string(&mut response.body).unwrap();
+    }
+    response
+}
+
+/// A client that records what it has called and the values to validate.
+struct Client {
+    admin: SocketAddr,
+    document: Value,
+    cases: Vec<Value>,
+    succeeded: BTreeSet<(String, String)>,
+}
+
+impl Client {
+    #[track_caller]
+    fn get(&mut self, target: &str) -> Value {
+        self.call(&format!("GET {target}"), TOKEN, &Value::Null, 200)
+    }
+
+    #[track_caller]
+    fn post(&mut self, route: &str, body: &Value, status: u16) -> Value {
+        self.call(&format!("POST /api/v1/{route}"), TOKEN, body, status)
+    }
+
+    /// Checks that the status, the media type and the parameters are documented. Returns a JSON body.
+    #[track_caller]
+    fn call(&mut self, request: &str, headers: &str, body: &Value, status: u16) -> Value {
+        let sent = if body.is_null() { String::new() } else { body.to_string() };
+        let response = send(self.admin, request, headers, &sent);
+        assert_eq!(response.status, status, "{request}: {}", response.body);
+
+        let (method, target) = request.split_once(' ').unwrap();
+        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+        let (path, method) = (template(path), method.to_lowercase());
+        let operation = format!("/paths/{}/{method}", path.replace('/', "~1"));
+        for (name, _) in query.split('&').filter_map(|pair| pair.split_once('=')) {
+            let all = (0..20).filter_map(|at| self.resolve(format!("{operation}/parameters/{at}")));
+            let mut names =
+                all.map(|parameter| &self.document.pointer(&parameter).unwrap()["name"]);
+            assert!(names.any(|known| known == name), "{request}: `{name}` is not documented");
+        }
+        let media_type = response.header("content-type").split(';').next().unwrap();
+        let schema = self.resolve(format!("{operation}/responses/{status}")).and_then(|at| {
+            self.resolve(format!("{at}/content/{}/schema", media_type.replace('/', "~1")))
+        });
+        let Some(schema) = schema else {
+            panic!("{request}: {status} {media_type} is not documented")
+        };
+
+        let value = serde_json::from_str(&response.body).unwrap_or(Value::Null);
+        if media_type == "application/json" {
+            self.expect(request, &schema, &value);
+        }
+        if status < 300 {
+            if !body.is_null() {
+                let schema = format!("{operation}/requestBody/content/application~1json/schema");
+                self.expect(request, &schema, body);
+            }
+            self.succeeded.insert((path.to_owned(), method));
+        }
+        value
+    }
+
+    fn expect(&mut self, name: &str, pointer: &str, value: &Value) {
+        self.cases.push(json!({ "name": name, "pointer": pointer, "value": value }));
+    }
+
+    /// Follows a `$ref` at `pointer`. Returns `None` if nothing is there.
+    fn resolve(&self, pointer: String) -> Option<String> {
+        let reference = self.document.pointer(&pointer)?["$ref"].as_str();
+        Some(reference.map_or(pointer, |reference| reference[1..].to_owned()))
+    }
+}
+
+/// Paths with a parameter, and the value that this test uses.
+const TEMPLATES: [(&str, &str); 2] =
+    [("/docs/{page}", "/docs/runbook"), ("/dashboard/{file}", "/dashboard/style.css")];
+
+fn template(path: &str) -> &str {
+    TEMPLATES.iter().find(|(_, example)| *example == path).map_or(path, |(template, _)| template)
+}
+
+/// The file allows additional response fields so that clients tolerate newer nodes. This test
+/// forbids them, so that every field is documented.
+fn forbid_unknown_fields(value: &mut Value) {
+    if let Value::Object(object) = value {
+        object.values_mut().for_each(forbid_unknown_fields);
+        if object.contains_key("properties") {
+            object.insert("additionalProperties".to_owned(), false.into());
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs python3-jsonschema: run with cargo test --test e2e -- --ignored"]
+fn running_nodes_behave_as_the_openapi_file_describes() {
+    let Some(_turn) = turn(&[PYTHON]) else { return };
+    let (certs, home) = (Certs::make(), directory());
+    let backends = ["a", "b"].map(Backend::http);
+    let [a, b] = backends.each_ref().map(|backend| backend.address().to_string());
+    let [admin, gossip, peer_gossip, web, tcp, unused] = [(); 6].map(|()| loopback());
+    let (cert, key) = (certs.path("server.crt"), certs.path("server.key"));
+    let config = format!(
+        r#"admin: {{ listen: "{admin}", token_file: token }}
+cluster: {{ node_name: lb1, bind_addr: "{gossip}", peers: ["{unused}"], state_dir: state }}
+rules:
+  - name: web
+    listen: "{web}"
+    protocol: http
+    rate_limit: {{ limit: 1, window: 1h }}
+    circuit_breaker: {{}}
+    backend_connection_limit: 9
+    routes: [{{ name: api, groups: [{{ backends: ["{a}"] }}, {{ backends: ["{b}"] }}] }}]
+  - {{ name: tcp, listen: "{tcp}", backends: ["{a}"] }}
+  - {{ name: tls, listen: "127.0.0.2:0", backends: ["{b}"], tls: {{ cert: "{cert}", key: "{key}" }} }}
+"#
+    );
+    let file = home.path().join("lb.yaml");
+    fs::write(home.path().join("token"), "secret").unwrap();
+    fs::write(&file, &config).unwrap();
+    let mut command = Command::new(binary());
+    command.args(["run", "--config", &text(&file)]);
+    let _node = Server::launch(command, admin, home);
+    let peer = format!(
+        "cluster: {{ node_name: lb2, bind_addr: \"{peer_gossip}\", peers: [\"{gossip}\"] }}\n\
+         rules: [{{ name: tcp, listen: \"127.0.0.1:0\", backends: [\"{a}\"] }}]\n"
+    );
+    let mut peer = Node::start(Host::here(), "lb2", &peer);
+    until("the nodes form a cluster", SOON, || peer.sees_alive(&["lb1", "lb2"]).then_some(()));
+    until("lb1 is ready", SOON, || {
+        (send(admin, "GET /readyz", "", "").status == 200).then_some(())
+    });
+
+    let document = fs::read_to_string(repository().join("docs/openapi.yaml")).unwrap();
+    let mut document: Value = serde_yaml::from_str(&document).unwrap();
+    forbid_unknown_fields(&mut document["components"]["schemas"]);
+    let mut api = Client { admin, document, cases: Vec::new(), succeeded: BTreeSet::new() };
+
+    // Fill the lists that are empty on an idle node.
+    load::ask(web, "/").unwrap();
+    load::ask(web, "/").expect_err("the second request exceeds the rate limit");
+    fs::write(&file, config.replace("limit: 9", "limit: 8")).unwrap();
+    api.post("reload", &Value::Null, 202);
+    until("the reload is reported", SOON, || {
+        api.get("/api/v1/status")["config"]["changed_rules"].get(0).map(drop)
+    });
+    api.post("bans", &json!({ "client": "192.0.2.7", "for": "10m", "cut": true }), 200);
+    api.post("backends/drain", &json!({ "backend": b, "rule": "tls" }), 200);
+    let _connection = TcpStream::connect(tcp).unwrap();
+    for (target, list) in [
+        ("connections?rule=tcp&sort=oldest&limit=5", "/connections"),
+        ("limits/clients?rule=web&limit=5&nodes=all", "/clients"),
+        ("events?since=1h&kind=client_banned&wait=1s", "/events"),
+        ("status", "/unserved"),
+        ("overview", "/verdict/problems"),
+        ("peers", "/absent"),
+    ] {
+        until(&format!("{target} has {list}"), SOON, || {
+            api.get(&format!("/api/v1/{target}")).pointer(list)?.get(0).map(drop)
+        });
+    }
+
+    read_everything(&mut api);
+    change_everything(&mut api, &a, &b);
+    provoke_errors(&mut api, &a);
+    let operations = documented_operations(&api);
+    peer.kill();
+    assert_eq!(api.get("/api/v1/status?nodes=all")["missing"][0]["node"], "lb2");
+    api.post("leave", &Value::Null, 202);
+
+    assert_eq!(api.succeeded, operations, "every operation must be called");
+    assert_valid(&api.document, &api.cases);
+    let wrong = json!({ "pointer": "/components/schemas/Bans", "value": { "bans": [], "new": 1 } });
+    assert_eq!(validate(&api.document, &[wrong])[0].len(), 1, "unknown fields must be detected");
+}
+
+fn read_everything(api: &mut Client) {
+    for path in ["/livez", "/readyz", "/dashboard/style.css"] {
+        api.call(&format!("GET {path}"), "", &Value::Null, 200);
+    }
+    for path in ["/", "/metrics", "/docs/", "/docs/runbook", "/docs/search?q=tls"] {
+        api.get(path);
+    }
+    for view in ["status", "members", "rules", "backends", "limits", "bans", "connections"] {
+        api.get(&format!("/api/v1/{view}"));
+        assert_eq!(api.get(&format!("/api/v1/{view}?nodes=all"))["nodes"][1]["node"], "lb2");
+    }
+    api.get("/api/v1/config?changed=true&rule=web");
+    api.get("/api/v1/config?format=yaml");
+    let event = api.get("/api/v1/events/stream?since=1h");
+    api.expect("the event stream", "/components/schemas/Event", &event);
+    let mut overview = api.get("/api/v1/overview/stream");
+    assert!(overview.as_object_mut().unwrap().remove("now").unwrap().is_u64());
+    api.expect("the overview stream", "/components/schemas/Overview", &overview);
+}
+
+fn change_everything(api: &mut Client, a: &str, b: &str) {
+    api.post("bans/lift", &json!({ "client": "192.0.2.7" }), 200);
+    api.post("backends/undrain", &json!({ "backend": b, "rule": "tls" }), 200);
+    api.post("backends/add", &json!({ "backend": b, "rule": "tcp", "weight": 2 }), 200);
+    api.post(
+        "backends/weight",
+        &json!({ "backend": a, "rule": "web", "route": "api", "weight": 3 }),
+        200,
+    );
+    api.post("backends/remove", &json!({ "backend": b, "rule": "tcp", "keep_last": true }), 200);
+    api.post("connections/kill", &json!({ "rule": "tcp" }), 200);
+    api.post("connections/kill?nodes=all", &json!({ "client": "192.0.2.0/24" }), 200);
+    api.post("session", &Value::Null, 200);
+    api.call("DELETE /api/v1/session", TOKEN, &Value::Null, 200);
+}
+
+fn provoke_errors(api: &mut Client, a: &str) {
+    api.call("GET /api/v1/status?nodes=some", TOKEN, &Value::Null, 400);
+    api.call("GET /api/v1/status", "", &Value::Null, 401);
+    api.call("GET /", "", &Value::Null, 401);
+    let foreign = format!("{TOKEN}Origin: https://example.com\r\n");
+    api.call("POST /api/v1/reload", &foreign, &Value::Null, 403);
+    api.call("GET /api/v1/config?rule=none", TOKEN, &Value::Null, 404);
+    api.post("bans", &json!({ "client": "nobody" }), 400);
+    api.post("bans", &json!({ "client": "1".repeat(5000) }), 413);
+    api.post("bans/lift", &json!({ "client": "192.0.2.8" }), 404);
+    let last = json!({ "backend": a, "rule": "tcp", "keep_last": true });
+    assert_eq!(api.post("backends/drain", &last, 409)["last_of"], json!(["tcp"]));
+}
+
+/// Every path and method in the file, after checking that the node allows no other methods.
+fn documented_operations(api: &Client) -> BTreeSet<(String, String)> {
+    let mut operations = BTreeSet::new();
+    for (path, item) in api.document["paths"].as_object().unwrap() {
+        let example = TEMPLATES.iter().find(|(template, _)| template == path);
+        let target = example.map_or(path.as_str(), |(_, example)| example);
+        let response = send(api.admin, &format!("PUT {target}"), TOKEN, "");
+        assert_eq!(response.status, 405, "PUT {target}");
+        let allowed = response.header("allow").split(", ").filter(|method| *method != "HEAD");
+        let allowed: BTreeSet<_> = allowed.map(str::to_lowercase).collect();
+        assert_eq!(allowed, item.as_object().unwrap().keys().cloned().collect(), "{path}");
+        operations.extend(allowed.into_iter().map(|method| (path.clone(), method)));
+    }
+    operations
+}

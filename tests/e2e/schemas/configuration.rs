@@ -1,0 +1,119 @@
+//! `tidegate config schema` accepts every configuration that the project ships and rejects typical
+//! mistakes.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use serde_json::{Value, json};
+
+use super::{PYTHON, assert_valid, validate};
+use crate::harness::node::SOON;
+use crate::harness::server::directory;
+use crate::harness::{binary, repository, run, turn};
+use crate::pages::{all_pages, examples};
+
+/// A key of an HTTP rule, written correctly and incorrectly.
+const RULE_MISTAKES: &[(&str, &str)] = &[
+    ("rate_limit: { requests_per_second: 5 }", "ratelimit: { requests_per_second: 5 }"),
+    ("rate_limit: { requests_per_second: 0.5 }", "rate_limit: { requests_per_second: 0 }"),
+    ("rate_limit: { limit: 5, window: 1m, algorithm: fixed_window }", "rate_limit: 5/m"),
+    ("balance: leastconn", "balance: fastest"),
+    ("idle_timeout: 0", "idle_timeout: 10"),
+    ("idle_timeout: 1h30m", "idle_timeout: 10M"),
+    ("idle_timeout: ${TIDEGATE_UNSET:-5s}", "idle_timeout: $TIDEGATE_UNSET"),
+    ("connect_attempts: 100", "connect_attempts: 101"),
+    ("panic_threshold: 50%", "panic_threshold: 0.5"),
+    ("panic_threshold: 50", "panic_threshold: 150%"),
+    ("http: { max_body: 10MiB }", "http: { max_body: 10MB }"),
+    ("health_check: { type: http, path: /up }", "health_check: { type: http, path: up }"),
+    ("health_check:", "access:"),
+    ("access: { allow: 192.0.2.0/24 }", "access: { allow: [] }"),
+    ("access: { deny: [192.0.2.1] }", "access: { deny: [example.com] }"),
+    ("auth: { enabled: false }", "auth: { realm: staff }"),
+    ("sticky: \"header:X-User\"", "sticky: header"),
+    ("compression: yes", "compression: gzip"),
+    ("cache: { enabled: false }", "cache: { enabled: true }"),
+    ("routes: [{ backends: [\"app:80\"] }]", "routes: [{ backends: [app] }]"),
+    ("routes: [{ redirect: /a }]", "routes: [{ redirect: { status: 301 } }]"),
+    ("routes: [{ respond: 404 }]", "routes: [{ respond: 404, http: { max_streams: 5 } }]"),
+];
+
+/// Whole files, written correctly and incorrectly.
+const FILE_MISTAKES: &[(&str, &str)] = &[
+    ("rules: [{ listen: 80, backends: \"a:1\" }]", "rules: [{ backends: \"a:1\" }]"),
+    ("rules: [{ listen: \":80\", backends: \"a:1\" }]", "rules: [{ listen: \":80\" }]"),
+    (
+        "rules: { listen: \"[::]:80\", backends: \"a:1\" }",
+        "rules: { listen: 0.0.0.0, backends: \"a:1\" }",
+    ),
+    (
+        "x-a: 1\nrules: [{ listen: 80, backends: \"a:1\" }]",
+        "rule: [{ listen: 80, backends: \"a:1\" }]",
+    ),
+    ("rules: [{ listen: 80, backends: \"https://a\" }]", "rules: []"),
+];
+
+fn schema() -> Value {
+    serde_json::from_str(&run(Command::new(binary()).args(["config", "schema"]), SOON)).unwrap()
+}
+
+#[test]
+#[ignore = "needs python3-jsonschema: run with cargo test --test e2e -- --ignored"]
+fn every_example_and_sample_configuration_is_valid() {
+    let Some(_turn) = turn(&[PYTHON]) else { return };
+    let mut cases = Vec::new();
+    let mut add = |name: String, yaml: &str| cases.push(json!({ "name": name, "yaml": yaml }));
+    for page in all_pages() {
+        for (line, text) in examples(&page) {
+            add(format!("{}:{line}", page.display()), &text);
+        }
+    }
+
+    let generated = directory();
+    run(Command::new(binary()).arg("init").current_dir(generated.path()), SOON);
+    let samples = fs::read_dir(repository().join("cluster-configs")).unwrap();
+    let mut files: Vec<_> = samples.map(|file| file.unwrap().path()).collect();
+    files.retain(|file| file.extension().is_some_and(|extension| extension == "yaml"));
+    files
+        .extend(["deploy/system/lb.yaml", "deploy/vm/lb.yaml"].map(|file| repository().join(file)));
+    files.push(generated.path().join("lb.yaml"));
+    for file in files {
+        add(file.display().to_string(), &fs::read_to_string(&file).unwrap());
+    }
+
+    let manifest = fs::read_to_string(repository().join("deploy/kubernetes/config.yaml")).unwrap();
+    let manifest: Value = serde_yaml::from_str(&manifest).unwrap();
+    add("the ConfigMap".into(), manifest["data"]["lb.yaml"].as_str().unwrap());
+    let mut show = Command::new(binary());
+    show.args(["config", "show", "--file", "lb.yaml"]).current_dir(generated.path());
+    add("the output of `config show`".into(), &run(&mut show, SOON));
+
+    assert!(cases.len() > 70, "only {} configurations", cases.len());
+    assert_valid(&schema(), &cases);
+}
+
+#[test]
+#[ignore = "needs python3-jsonschema: run with cargo test --test e2e -- --ignored"]
+fn the_schema_and_the_loader_agree_on_typical_mistakes() {
+    let Some(_turn) = turn(&[PYTHON]) else { return };
+    let rule = |key: &str| {
+        format!(
+            "rules:\n  - listen: 8080\n    protocol: http\n    backends: [\"app:80\"]\n    {key}\n"
+        )
+    };
+    let rules = RULE_MISTAKES.iter().map(|(correct, wrong)| (rule(correct), rule(wrong)));
+    let files =
+        FILE_MISTAKES.iter().map(|(correct, wrong)| (correct.to_string(), wrong.to_string()));
+    let texts: Vec<_> =
+        rules.chain(files).flat_map(|(correct, wrong)| [(correct, true), (wrong, false)]).collect();
+    let cases: Vec<_> = texts.iter().map(|(text, _)| json!({ "yaml": text })).collect();
+    let mut disagreements = Vec::new();
+    for ((text, valid), errors) in texts.iter().zip(validate(&schema(), &cases)) {
+        let loader = tidegate::config::parse(text, "lb.yaml", Path::new("")).err();
+        if errors.is_empty() != *valid || loader.is_none() != *valid {
+            disagreements.push(format!("{text}\nschema: {errors:?}\nloader: {loader:?}"));
+        }
+    }
+    assert!(disagreements.is_empty(), "{}", disagreements.join("\n\n"));
+}
