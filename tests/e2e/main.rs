@@ -41,6 +41,7 @@ mod pages;
 mod ports;
 mod reload;
 mod sandbox;
+mod schemas;
 mod service;
 mod tls;
 mod top;
