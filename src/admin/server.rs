@@ -7,7 +7,9 @@ mod tls;
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::fs::File;
+use std::io;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use http_body_util::{BodyExt, Limited};
@@ -128,20 +130,18 @@ async fn serve_scope(shared: Shared, listener: TcpListener, mut drain: DrainWatc
     let mut spare = SpareDescriptors::default();
     let mut failing = false;
     loop {
-        spare.refill();
         let accepted = tokio::select! {
             biased;
             () = drain.reached(Draining::Over) => break,
             () = connections.one_ended() => continue,
-            accepted = listener.accept() => accepted,
+            accepted = std::future::poll_fn(|cx| spare.poll_accept(&listener, cx)) => accepted,
         };
         match accepted {
-            Ok((stream, _)) => {
+            Ok(stream) => {
                 failing = false;
                 connections.evict_oldest(shared.plan.max_connections);
                 connections.add(handle_connection(stream, Arc::clone(&shared), drain.clone()));
             }
-            Err(error) if net::is_resource_exhaustion(&error) && spare.release() => {}
             Err(error) => {
                 // Logged once per series of failures: ten lines a second would flood the log.
                 if !std::mem::replace(&mut failing, true) {
@@ -265,6 +265,25 @@ async fn handle(
 struct SpareDescriptors(Vec<File>);
 
 impl SpareDescriptors {
+    /// Accepts a connection, with a spare descriptor if no other is left.
+    fn poll_accept(
+        &mut self,
+        listener: &TcpListener,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<TcpStream>> {
+        self.refill();
+        let mut accepted = listener.poll_accept(cx);
+        if matches!(&accepted, Poll::Ready(Err(error)) if net::is_resource_exhaustion(error))
+            && self.release()
+        {
+            accepted = listener.poll_accept(cx);
+            // accept(2) reports EMFILE even if no client is waiting. Take the descriptor back before a
+            // worker does.
+            self.refill();
+        }
+        accepted.map_ok(|(stream, _)| stream)
+    }
+
     /// Opens again what was released, as far as descriptors are left.
     fn refill(&mut self) {
         while self.0.len() < SPARE_DESCRIPTORS {

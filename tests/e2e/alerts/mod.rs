@@ -58,6 +58,7 @@ scenarios! {
     traffic::clients_overflow_the_limit_table [] => [r#"TidegateLimitTableFull{rule="http/app"}"#];
 
     node::only_node_dies [] => [r#"TidegateNoNode{job="tidegate"}"#];
+    node::descriptors_run_out [] => [r#"TidegateAcceptPauses{cause="emfile"}"#];
     node::silent_clients_fill_the_handshake_slots [] => [r#"TidegateAcceptPauses{cause="max_handshakes"}"#];
     node::configuration_becomes_invalid [] => ["TidegateConfigRefused"];
     node::access_log_disk_is_full [] => ["TidegateAccessLogDropped"];

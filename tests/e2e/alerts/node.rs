@@ -1,6 +1,7 @@
 //! Scenarios in which a single node fails or runs out of a resource.
 
 use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::{fs, ptr};
 
 use super::replay::{Replay, Timeline};
 use super::{start, wait_for};
@@ -15,6 +16,23 @@ pub(super) fn only_node_dies() -> Replay {
     node.kill();
     assert_eq!(node.get("/metrics"), None);
     timeline.hold(&[])
+}
+
+/// The node must also be able to serve the scrape in this state.
+pub(super) fn descriptors_run_out() -> Replay {
+    let (node, listen) = start_responder("");
+    let timeline = Timeline::healthy(&[&node]);
+    let pid = node.view("status")["pid"].as_i64().unwrap() as libc::pid_t;
+    let limit = fs::read_dir(format!("/proc/{pid}/fd")).unwrap().count() as u64 + 8;
+    let limit = libc::rlimit { rlim_cur: limit, rlim_max: limit };
+    // SAFETY: `limit` outlives the call, and the old limit is not requested.
+    assert_eq!(unsafe { libc::prlimit(pid, libc::RLIMIT_NOFILE, &limit, ptr::null_mut()) }, 0);
+    let _clients: Vec<_> = (0..64).map(|_| TcpStream::connect(listen).unwrap()).collect();
+    wait_for(&node, PAUSES, &[], |pauses| pauses > 0.0);
+    timeline.repeat(&[&node], || {
+        let before = node.metric(PAUSES, &[]).unwrap();
+        wait_for(&node, PAUSES, &[], |pauses| pauses > before);
+    })
 }
 
 pub(super) fn silent_clients_fill_the_handshake_slots() -> Replay {
