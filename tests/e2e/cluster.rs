@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::harness::node::{Node, SOON};
 use crate::harness::trio::Trio;
-use crate::harness::{report, turn, until};
+use crate::harness::{Need, report, turn, until};
 
 /// Promise: a killed node is shown as failed by all others within this, in the median.
 const DETECTED: Duration = Duration::from_secs(3);
@@ -14,7 +14,7 @@ const REJOINED: Duration = Duration::from_secs(2);
 #[test]
 #[ignore = "starts processes and measures time: run with cargo test --test e2e -- --ignored"]
 fn a_killed_node_is_noticed_and_rejoins_and_clients_of_the_others_see_nothing() {
-    let Some(_turn) = turn(&[]) else { return };
+    let Some(_turn) = turn(&[Need::IdleHost]) else { return };
     let mut trio = Trio::start(&[]);
     let start = Instant::now();
     let load = trio.load(&[0, 1]);

@@ -21,7 +21,7 @@ use cluster::cluster;
 use legible::{assert_legible, show};
 
 use crate::harness::backend::Backend;
-use crate::harness::{free_port, report, turn, until};
+use crate::harness::{Need, free_port, report, turn, until};
 
 /// Promise: a killed node is red on every other node's page within this.
 const RED: Duration = Duration::from_secs(3);
@@ -63,7 +63,7 @@ fn until_all_say(browser: &Browser, pages: &[Page], expected: &str) -> Duration 
 #[test]
 #[ignore = "needs chromium: run with cargo test --test e2e -- --ignored"]
 fn every_page_shows_at_once_what_has_become_of_a_backend_and_a_node() {
-    let Some(_turn) = turn(&CHROMIUM) else { return };
+    let Some(_turn) = turn(&[CHROMIUM[0], CHROMIUM[1], Need::IdleHost]) else { return };
     let backends = ["b1", "b2", "b3"].map(Backend::http);
     let servers =
         backends.each_ref().map(|backend| format!("\"{}\"", backend.address())).join(", ");

@@ -1,15 +1,15 @@
-//! Whole clusters, run and broken the way operators run and break them: real processes on loopback,
-//! the compose cluster, and hosts that are network namespaces.
+//! End-to-end tests with real processes on loopback, in containers and in network namespaces.
 //!
 //! ```text
-//! cargo test --test e2e -- --ignored --test-threads 1
+//! cargo test --test e2e -- --ignored --test-threads 256
 //! ```
 //!
-//! A test that lacks something (root, docker, a tool) says so and is skipped; with
-//! `TIDEGATE_E2E_REQUIRE=1` it fails instead. `TIDEGATE_BIN` names the program under test, which is
-//! else the one that cargo just built; the tests with containers need a static one.
+//! The harness limits how many tests run in parallel (`harness/schedule.rs`). The large thread count
+//! only ensures that a test that waits for its turn does not hold up the others.
 //!
-//! The tests take turns even without `--test-threads 1`: they measure time, and some share ports.
+//! A test that lacks root, Docker or a tool is reported as skipped; with `TIDEGATE_E2E_REQUIRE=1` it
+//! fails instead. `TIDEGATE_BIN` overrides the binary that Cargo built. Tests with containers or
+//! packages need a static binary in `TIDEGATE_STATIC_BIN`.
 
 mod access_log;
 mod alerts;

@@ -72,6 +72,8 @@ impl Need {
     fn lane(self) -> Lane {
         match self {
             Need::Exclusive(resource) => Lane::Serial(resource),
+            // Several browsers would starve the other tests of CPU.
+            Need::Tool(browser @ "chromium", _) => Lane::Serial(browser),
             Need::IdleHost => Lane::Alone,
             _ => Lane::Shared,
         }

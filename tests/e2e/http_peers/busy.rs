@@ -13,7 +13,7 @@ use crate::harness::server::{HAPROXY, NGINX, Server, loopback};
 use crate::harness::{Need, report, run, turn};
 use crate::pages::example_with;
 
-const NEEDS: [Need; 4] = [Need::Tool("wrk", "wrk"), HAPROXY, NGINX[0], NGINX[1]];
+const NEEDS: [Need; 5] = [Need::Tool("wrk", "wrk"), HAPROXY, NGINX[0], NGINX[1], Need::IdleHost];
 /// Requests that each backend works at.
 const AT_ONCE: u64 = 8;
 

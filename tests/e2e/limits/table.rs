@@ -1,8 +1,8 @@
 //! The table of `docs/internals/limits.md` from real processes:
 //!
 //! ```text
-//! cargo build --release
-//! TIDEGATE_BIN=target/release/tidegate cargo test --test e2e -- --ignored --nocapture the_table_of_real_processes
+//! cargo build --profile dist
+//! TIDEGATE_BIN=target/dist/tidegate cargo test --test e2e -- --ignored --nocapture the_table_of_real_processes
 //! ```
 //!
 //! Some twenty minutes. `LIMITS_ROWS=flash` measures only rows whose name has the word in it, and
