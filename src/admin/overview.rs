@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::api_types::{Ban, CertificateStatus};
 use super::limited_clients::{LimitedClient, LimitedClients};
+use history::backends::BackendReport;
 use history::{Points, Subject, Traffic};
 use verdict::Verdict;
 
@@ -84,6 +85,12 @@ pub struct RuleRow {
     pub backends_up: usize,
     /// All backends.
     pub backends_total: usize,
+    /// The protocol of the rule: `http` or `tcp`.
+    #[serde(default)]
+    pub protocol: Option<String>,
+    /// HTTP responses per second by status class (`2xx`). Classes without responses are omitted.
+    #[serde(default)]
+    pub statuses: BTreeMap<String, f64>,
 }
 
 /// A backend of a rule or a route.
@@ -117,6 +124,21 @@ pub struct BackendRow {
     pub weight: u32,
     /// Used only when no other can be.
     pub backup: bool,
+    /// HTTP requests or TCP connections per second, including failed connection attempts.
+    #[serde(default)]
+    pub rate: Option<f64>,
+    /// Failed requests and failed connection attempts per second.
+    #[serde(default)]
+    pub errors: Option<f64>,
+    /// Median time to the response headers, in milliseconds.
+    #[serde(default)]
+    pub p50: Option<f64>,
+    /// 99th percentile of the time to the response headers, in milliseconds.
+    #[serde(default)]
+    pub p99: Option<f64>,
+    /// HTTP responses per second by status class. A request without a response counts as `5xx`.
+    #[serde(default)]
+    pub statuses: BTreeMap<String, f64>,
 }
 
 /// A rate limit.
@@ -176,6 +198,30 @@ pub struct NodeRow {
     pub drift_since: Option<f64>,
     /// Version.
     pub version: String,
+    /// HTTP requests per second. Like the fields below, `None` if the node did not respond.
+    #[serde(default)]
+    pub request_rate: Option<f64>,
+    /// New connections per second to TCP rules.
+    #[serde(default)]
+    pub connection_rate: Option<f64>,
+    /// Failed requests and connections per second.
+    #[serde(default)]
+    pub errors: Option<f64>,
+    /// The metrics that the node contributes to the overview.
+    #[serde(default)]
+    pub metrics: Option<MetricsCoverage>,
+}
+
+/// The metrics that a node contributes to the overview.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MetricsCoverage {
+    /// All metrics.
+    Full,
+    /// The node has too many active backends to report all of them.
+    Truncated,
+    /// The node runs an older version, which reports no backend traffic and no status classes.
+    Basic,
 }
 
 /// A certificate, an authority, a revocation list or an OCSP response in use.
@@ -211,6 +257,8 @@ pub struct NodePart {
     pub fullness: Vec<(Subject, Fullness)>,
     /// Why backends are down, of those that it checks itself.
     pub down: Vec<DownBackend>,
+    /// Recent traffic per backend. Older nodes do not send this field.
+    pub backends: Option<BackendReport>,
     /// Since when it runs its configuration.
     pub config_since: Option<f64>,
     /// Whom its limits refuse or hold back.

@@ -1,6 +1,8 @@
 //! The overview of the cluster: what this node says of itself, and what it makes of the answers of
 //! all while somebody looks.
 
+mod backends;
+
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -13,6 +15,7 @@ use super::instance::Node;
 use super::peer_calls::Question;
 use crate::admin::NodeApi;
 use crate::admin::api_types::FromNodes;
+use crate::admin::overview::history::backends::BackendReport;
 use crate::admin::overview::history::{STEP_MS, Subject, Totals, Traffic};
 use crate::admin::overview::joined::{
     Answer, MOST_CLIENTS, Views, joined, joined_points, limit_subjects,
@@ -33,6 +36,8 @@ const FIRST: Duration = Duration::from_millis(500);
 
 /// What the plots of an answer may take: the rest of it has room beside them.
 const MOST_PLOTS: usize = MOST_ANSWER / 4 * 3;
+/// Size limit of the per-backend traffic, which is never requested together with the plots.
+const MAX_BACKEND_BYTES: usize = MOST_ANSWER / 2;
 
 /// Counts traffic at the end of every step, as long as the node lives.
 pub(super) async fn record_traffic(node: Weak<Node>) {
@@ -41,6 +46,9 @@ pub(super) async fn record_traffic(node: Weak<Node>) {
         let Some(node) = node.upgrade() else { return };
         let totals = node.traffic_totals();
         node.traffic.lock().record(time::unix_ms() / STEP_MS, totals);
+        let snapshot = node.snapshot.current();
+        let pools: Vec<_> = snapshot.rules.iter().flat_map(|rule| backends::totals(rule)).collect();
+        node.traffic.lock().backends.record(pools);
         node.look_for_faults();
     }
 }
@@ -70,8 +78,8 @@ impl Node {
         (times.faults(causes, now), times.config_since(&plan.digest, now))
     }
 
-    /// What this node says of itself; with the plots of the last minutes, if `points`.
-    pub(super) fn overview_part(self: &Arc<Self>, points: bool) -> NodePart {
+    /// This node's report. `points` adds the time series, and `backends` the per-backend traffic.
+    pub(super) fn overview_part(self: &Arc<Self>, points: bool, backends: bool) -> NodePart {
         let api = AdminView(Arc::downgrade(self));
         let status = api.status();
         let snapshot = self.snapshot.current();
@@ -86,6 +94,11 @@ impl Node {
             faults,
             config_since: Some(config_since),
             down: snapshot.rules.iter().flat_map(|rule| down_backends(rule)).collect(),
+            // An empty report still distinguishes this node from an older one.
+            backends: Some(match backends {
+                true => history.backends.report(MAX_BACKEND_BYTES),
+                false => BackendReport::default(),
+            }),
             not_ready: status.not_ready,
             limited,
             connections: status.connections,
@@ -100,7 +113,8 @@ impl Node {
 
     /// The plots of the last minutes, of all nodes together.
     pub(super) async fn overview_plots(self: &Arc<Self>) -> Plots {
-        let answers = self.ask_all::<NodePart>(&Question::Overview { points: true }).await;
+        let question = Question::Overview { points: true, backends: false };
+        let answers = self.ask_all::<NodePart>(&question).await;
         joined_points(answers.nodes.iter().map(|answer| &answer.answer))
     }
 
@@ -144,7 +158,10 @@ impl Node {
 /// what peers say, which stays as it was.
 async fn publish_overviews(node: Weak<Node>, sender: watch::Sender<Arc<Overview>>) {
     let mut answers = Vec::new();
-    let mut asking = Box::pin(ask(node.clone(), Duration::ZERO));
+    // Per-backend traffic is the largest part of a report and changes once per step, so only every
+    // second poll requests it.
+    let mut with_backends = true;
+    let mut asking = Box::pin(ask(node.clone(), Duration::ZERO, with_backends));
     // Who opens the page while a node is dead waits no longer than this for what is known without it.
     let mut tick = interval_at((time::now() + FIRST).into(), EVERY);
     loop {
@@ -154,8 +171,12 @@ async fn publish_overviews(node: Weak<Node>, sender: watch::Sender<Arc<Overview>
                 if answers.is_empty() {
                     tick.reset_immediately();
                 }
-                answers = said;
-                asking.set(ask(node.clone(), EVERY));
+                let previous = std::mem::replace(&mut answers, said);
+                if !with_backends {
+                    backends::carry_over(previous, &mut answers);
+                }
+                with_backends = !with_backends;
+                asking.set(ask(node.clone(), EVERY, with_backends));
             }
             _ = tick.tick() => {
                 let Some(node) = node.upgrade() else { return };
@@ -163,7 +184,7 @@ async fn publish_overviews(node: Weak<Node>, sender: watch::Sender<Arc<Overview>
                     return;
                 }
                 if answers.is_empty() {
-                    let own = Answer { node: node.name.to_string(), part: Ok(node.overview_part(false)) };
+                    let own = Answer { node: node.name.to_string(), part: Ok(node.overview_part(false, true)) };
                     sender.send_replace(Arc::new(node.overview(&[own])));
                 } else {
                     sender.send_replace(Arc::new(node.overview(&answers)));
@@ -174,10 +195,11 @@ async fn publish_overviews(node: Weak<Node>, sender: watch::Sender<Arc<Overview>
 }
 
 /// What all nodes say, asked after `wait`.
-async fn ask(node: Weak<Node>, wait: Duration) -> Vec<Answer> {
+async fn ask(node: Weak<Node>, wait: Duration, backends: bool) -> Vec<Answer> {
     sleep(wait).await;
     let Some(node) = node.upgrade() else { return Vec::new() };
-    let FromNodes { nodes, missing } = node.ask_all(&Question::Overview { points: false }).await;
+    let question = Question::Overview { points: false, backends };
+    let FromNodes { nodes, missing } = node.ask_all(&question).await;
     let said = nodes.into_iter().map(|said| Answer { node: said.node, part: Ok(said.answer) });
     said.chain(missing.into_iter().map(|none| Answer { node: none.node, part: Err(none.why) }))
         .collect()
@@ -205,6 +227,7 @@ fn totals_of(rule: &Rule) -> Vec<(Subject, Totals)> {
     let totals = |counts: &RequestCounts| Totals {
         count: counts.requests(),
         errors: counts.errors(),
+        statuses: counts.by_class,
         times: counts.times().clone(),
         ..Totals::default()
     };
@@ -261,19 +284,23 @@ fn fault_causes(node: &Node) -> Vec<Cause> {
     let keys = node.keys_fault.lock().clone();
     let of_cluster = |cause: fn(&Cluster) -> Option<String>| node.cluster.as_ref().and_then(cause);
     vec![
-        ("the configuration file is refused", config, "TidegateConfigRefused"),
-        ("files of TLS are not used", certificates, "TidegateCertificatesRefused"),
-        ("not let into the cluster", of_cluster(Cluster::fault), "TidegateNodeAlone"),
-        ("hears nothing from its peers", of_cluster(Cluster::alone), "TidegateNodeAlone"),
-        ("another process has its id", of_cluster(Cluster::duplicate_id), "TidegateClonedNode"),
-        ("the keys in the file are not used", keys, "TidegateGossipDropped"),
+        ("the configuration file was rejected", config, "TidegateConfigRefused"),
+        ("the TLS files were rejected", certificates, "TidegateCertificatesRefused"),
+        ("cannot join the cluster", of_cluster(Cluster::fault), "TidegateNodeAlone"),
+        ("receives no messages from its peers", of_cluster(Cluster::alone), "TidegateNodeAlone"),
         (
-            "its state cannot be written",
+            "another process uses the same node ID",
+            of_cluster(Cluster::duplicate_id),
+            "TidegateClonedNode",
+        ),
+        ("the key file was rejected", keys, "TidegateGossipDropped"),
+        (
+            "cannot write the cluster state",
             of_cluster(Cluster::state_fault),
             "TidegateStateNotWritten",
         ),
         (
-            "the last good configuration cannot be kept",
+            "cannot save the last good configuration",
             node.last_good_writes.fault(),
             "TidegateStateNotWritten",
         ),
@@ -287,7 +314,7 @@ fn down_backends(rule: &Rule) -> Vec<DownBackend> {
         let said = &backend.last_check;
         // No result in a row says so: the last one was good.
         Some(if own.streak == 0 {
-            format!("its checks succeed again: {said}")
+            format!("recovering, last health check passed: {said}")
         } else {
             said.clone()
         })

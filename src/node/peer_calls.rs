@@ -34,6 +34,9 @@ pub(super) enum Question {
     Overview {
         /// Whether with the plots of the last minutes.
         points: bool,
+        /// Whether to include per-backend traffic. Older nodes neither send nor read this field.
+        #[serde(default)]
+        backends: bool,
     },
     /// The node's events behind this place, a cursor's text.
     Events { after: String },
@@ -88,7 +91,9 @@ impl Node {
                 let api = AdminView(Arc::downgrade(self));
                 api.view(view).map_err(|error| error.to_string())
             }
-            Question::Overview { points } => written(&self.overview_part(points)),
+            Question::Overview { points, backends } => {
+                written(&self.overview_part(points, backends))
+            }
             Question::Events { after } => self.own_events(&after),
             Question::Hearing { id, name } => written(&self.hearing(&id, &name).await),
             Question::Time => written(&time::unix_ms()),

@@ -525,7 +525,7 @@ async fn a_backend_of_a_name_is_drained_undrained_and_weighed_by_its_name_and_it
             let overview: Overview = world.view("/api/v1/overview").await;
             let why = overview.backends.iter().find(|row| row.address == address);
             assert!(
-                why.unwrap().why.as_ref().unwrap().starts_with("ordered at"),
+                why.unwrap().why.as_ref().unwrap().starts_with("override issued on"),
                 "{case}: {why:?}"
             );
             let shown = shown_config::yaml(&world).await;

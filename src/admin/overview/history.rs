@@ -1,10 +1,13 @@
 //! Traffic of the last minutes: what counters were at each step becomes rates and points of plots.
 
-use std::collections::{HashMap, VecDeque};
+pub mod backends;
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
 use crate::proxy::LatencyCounts;
+use backends::BackendHistory;
 
 /// Length of a step, milliseconds. Steps begin at the same moment on all nodes, as far as their
 /// clocks agree, so that their points add up.
@@ -15,6 +18,8 @@ pub const KEPT: usize = 150;
 const RECENT: usize = 3;
 /// Errors are a problem from this share of the requests on.
 pub const BAD_SHARE: f64 = 0.02;
+/// The names of the HTTP status classes, in the order of [`Totals::statuses`].
+pub const STATUS_CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 /// Series that are kept; those of later rules and routes are left out.
 const MOST_SERIES: usize = 2000;
 
@@ -29,18 +34,26 @@ pub struct Subject {
     pub limit: Option<usize>,
 }
 
-/// Counters since the node's start.
-#[derive(Clone, Debug, Default, PartialEq)]
+/// Counters since the node started, or their increase over some steps.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Totals {
     /// Requests, connections of a rule that reads none, or what a limit admitted.
     pub count: u64,
     /// Of them failed, or what a limit refused.
+    #[serde(skip_serializing_if = "is_default")]
     pub errors: u64,
     /// Bytes from clients.
+    #[serde(skip_serializing_if = "is_default")]
     pub up: u64,
     /// Bytes to clients.
+    #[serde(skip_serializing_if = "is_default")]
     pub down: u64,
+    /// HTTP responses by status class, 1xx to 5xx.
+    #[serde(skip_serializing_if = "is_default")]
+    pub statuses: [u64; 5],
     /// How long requests took.
+    #[serde(skip_serializing_if = "is_default")]
     pub times: LatencyCounts,
 }
 
@@ -55,6 +68,9 @@ pub struct Traffic {
     pub up: f64,
     /// Bytes a second.
     pub down: f64,
+    /// HTTP responses per second by status class, 1xx to 5xx. Older nodes do not send this field.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub statuses: [f64; 5],
     /// How long the latest requests took.
     pub times: LatencyCounts,
     /// Since when errors are [`BAD_SHARE`] or more, seconds since 1970; `None`: they are less.
@@ -69,6 +85,7 @@ impl Traffic {
         self.errors += other.errors;
         self.up += other.up;
         self.down += other.down;
+        self.statuses = std::array::from_fn(|class| self.statuses[class] + other.statuses[class]);
         self.times.add(other.times.iter());
         let both = [self.failing_since, other.failing_since];
         self.failing_since = both.into_iter().flatten().reduce(f64::min);
@@ -91,6 +108,10 @@ pub struct Points {
     /// 99 of 100 took no longer, likewise.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
     pub p99: VecDeque<Option<f32>>,
+    /// HTTP responses per second by status class. A series starts with the first response of its
+    /// class, and is removed when it has only zeros left.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub statuses: BTreeMap<String, VecDeque<Option<f32>>>,
 }
 
 /// The series of a node.
@@ -98,6 +119,8 @@ pub struct Points {
 pub struct TrafficHistory {
     step: u64,
     series: HashMap<Subject, Series>,
+    /// Recent traffic per backend.
+    pub backends: BackendHistory,
 }
 
 #[derive(Debug, Default)]
@@ -176,16 +199,8 @@ impl Series {
         for step in &self.recent {
             sum.add(step);
         }
-        let seconds = self.recent.len() as f64 * STEP_MS as f64 / 1000.0;
-        let rate = |count: u64| count as f64 / seconds;
-        Traffic {
-            rate: rate(sum.count),
-            errors: rate(sum.errors),
-            up: rate(sum.up),
-            down: rate(sum.down),
-            times: sum.times,
-            failing_since: self.failing_since.map(|step| (step * STEP_MS / 1000) as f64),
-        }
+        let failing_since = self.failing_since.map(|step| (step * STEP_MS / 1000) as f64);
+        Traffic { failing_since, ..sum.rates(self.recent.len()) }
     }
 }
 
@@ -196,6 +211,9 @@ impl Totals {
             errors: self.errors.saturating_sub(before.errors),
             up: self.up.saturating_sub(before.up),
             down: self.down.saturating_sub(before.down),
+            statuses: std::array::from_fn(|class| {
+                self.statuses[class].saturating_sub(before.statuses[class])
+            }),
             times: self.times.since(&before.times),
         }
     }
@@ -205,7 +223,23 @@ impl Totals {
         self.errors += other.errors;
         self.up += other.up;
         self.down += other.down;
+        self.statuses = std::array::from_fn(|class| self.statuses[class] + other.statuses[class]);
         self.times.add(other.times.iter());
+    }
+
+    /// Converts the increase over `steps` steps to rates.
+    fn rates(&self, steps: usize) -> Traffic {
+        let seconds = steps.max(1) as f64 * STEP_MS as f64 / 1000.0;
+        let rate = |count: u64| count as f64 / seconds;
+        Traffic {
+            rate: rate(self.count),
+            errors: rate(self.errors),
+            up: rate(self.up),
+            down: rate(self.down),
+            statuses: self.statuses.map(rate),
+            times: self.times.clone(),
+            failing_since: None,
+        }
     }
 }
 
@@ -221,6 +255,15 @@ impl Points {
                 push(points, point);
             }
         }
+        for (index, class) in STATUS_CLASSES.into_iter().enumerate() {
+            let point = since.map(|since| rate(since.statuses[index]));
+            if let Some(points) = self.statuses.get_mut(class) {
+                push(points, point);
+            } else if point > Some(0.0) {
+                self.statuses.insert(class.to_owned(), [point].into());
+            }
+        }
+        self.statuses.retain(|_, points| points.iter().rev().any(|point| *point > Some(0.0)));
     }
 
     /// Joins the points of another node, step by step.
@@ -233,7 +276,15 @@ impl Points {
         join(&mut self.errors, &other.errors, steps, |own, other| own + other);
         join(&mut self.p50, &other.p50, steps, f32::max);
         join(&mut self.p99, &other.p99, steps, f32::max);
+        for (class, points) in &other.statuses {
+            let own = self.statuses.entry(class.clone()).or_default();
+            join(own, points, steps, |own, other| own + other);
+        }
     }
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 fn push(points: &mut VecDeque<Option<f32>>, point: Option<f32>) {
@@ -364,6 +415,30 @@ mod tests {
         (1..=9).for_each(|step| tcp.record(step, [(web(), totals(step))]));
         let (_, points) = tcp.points().next().unwrap();
         assert!(points.p50.is_empty() && points.p99.is_empty() && !points.rate.is_empty());
+    }
+
+    #[test]
+    fn a_status_class_has_a_series_only_while_it_has_responses() {
+        let mut history = TrafficHistory::default();
+        let mut record = |step: u64, not_found| {
+            let statuses = [0, 4 * step, 0, not_found, 0];
+            history.record(step, [(web(), Totals { statuses, ..Totals::default() })]);
+            (history.points().next().unwrap().1.clone(), history.now().next().unwrap().1)
+        };
+        record(1, 0);
+        record(2, 0);
+        record(3, 6);
+        let (points, now) = record(4, 6);
+        assert_eq!(now.statuses, [0.0, 2.0, 0.0, 1.0, 0.0]);
+        assert_eq!(points.statuses.keys().collect::<Vec<_>>(), ["2xx", "4xx"]);
+        assert_eq!(points.statuses["4xx"], [Some(3.0), Some(0.0)]);
+
+        let mut sum = points.clone();
+        sum.add(&points);
+        assert_eq!(sum.statuses["4xx"], [Some(6.0), Some(0.0)]);
+
+        let (later, _) = (5..=4 + KEPT as u64).map(|step| record(step, 6)).last().unwrap();
+        assert_eq!(later.statuses.keys().collect::<Vec<_>>(), ["2xx"]);
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! Joins what the asked node knows of the cluster with what each node says of itself.
 
+mod rates;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 
@@ -75,6 +77,8 @@ pub fn joined(views: &Views, answers: &[Answer], now: u64) -> Overview {
         certificates: certificates(&parts, now),
         ..Overview::default()
     };
+    rates::add_to_backends(&mut overview.backends, &parts);
+    rates::add_to_nodes(&mut overview.nodes, &parts);
     let routes = views.rules.rules.iter().flat_map(|rule| &rule.routes);
     let groups: Vec<_> = routes.map(|route| &route.groups).collect();
     overview.verdict = verdict(&overview, &groups, &parts, now);
@@ -134,13 +138,16 @@ fn rules(
             longest_wait_s: short(full.longest_wait_s),
             up: short(now.up),
             down: short(now.down),
+            statuses: rates::statuses(&now),
             ..RuleRow::default()
         }
     };
     let mut rows = Vec::new();
     for rule in &views.rules.rules {
         let active = parts.iter().filter_map(|(_, part)| part.active.get(&rule.name)).sum();
+        let protocol = Some(if rule.requests.is_some() { "http" } else { "tcp" }.to_owned());
         rows.push(RuleRow {
+            protocol: protocol.clone(),
             listen: rule.listen.join(", "),
             active: Some(active),
             backends_up: rule.backends_up,
@@ -149,7 +156,8 @@ fn rules(
         });
         // A rule with a single way says all in its own row.
         if rule.routes.len() > 1 {
-            rows.extend(rule.routes.iter().map(|route| row(&rule.name, Some(&route.name))));
+            let routes = rule.routes.iter().map(|route| row(&rule.name, Some(&route.name)));
+            rows.extend(routes.map(|route| RuleRow { protocol: protocol.clone(), ..route }));
         }
     }
     rows
@@ -175,8 +183,8 @@ fn backends(views: &Views, parts: &[(String, &NodePart)], now: f64) -> Vec<Backe
         let said = &backend.last_check;
         let found = match &*backend.state {
             "down" => found.get(&(&*backend.rule, &*backend.address)).copied().map(str::to_owned),
-            "ejected" => Some("connections to it or its answers failed".to_owned()),
-            "up" if wavers => Some(format!("its last check failed: {said}")),
+            "ejected" => Some("too many failed connections or requests".to_owned()),
+            "up" if wavers => Some(format!("last health check failed: {said}")),
             _ => None,
         };
         let act = if backend.state == "drain" { "drain" } else { "weight" };
@@ -202,7 +210,7 @@ fn backend(
     let (passed, why) = match (idle, open) {
         (Some(order), _) => {
             let since = time::of_rfc3339(&order.since).map(|ms| now - ms as f64 / 1000.0);
-            (since, Some(format!("ordered at {}", order.by)))
+            (since, Some(format!("override issued on {}", order.by)))
         }
         (None, Some(circuit)) => (circuit.open_s, circuit.reason.clone().or(found)),
         (None, None) => {
@@ -226,6 +234,7 @@ fn backend(
         limit: backend.limit,
         weight: backend.weight,
         backup: backend.backup,
+        ..BackendRow::default()
     }
 }
 
@@ -291,7 +300,7 @@ fn nodes(views: &Views, answers: &[Answer], now: f64) -> Vec<NodeRow> {
         let part = answer.and_then(|answer| answer.part.as_ref().ok());
         let silent = match answer {
             Some(answer) => answer.part.as_ref().err().map(String::as_str),
-            None => Some("has not answered yet"),
+            None => Some("has not responded yet"),
         };
         let not_ready = part.map(|part| part.not_ready.join(", ")).filter(|why| !why.is_empty());
         let gone = ["failed", "left"].contains(&member.state.as_str());
@@ -317,6 +326,7 @@ fn nodes(views: &Views, answers: &[Answer], now: f64) -> Vec<NodeRow> {
                 .filter(|_| drift)
                 .map(|since| usual_since.map_or(since, |usual| usual.max(since)).round()),
             version: member.version.clone(),
+            ..NodeRow::default()
         }
     };
     members.into_iter().map(row).collect()

@@ -1,61 +1,62 @@
-//! Whether all is well: one sentence, and what is wrong, the worst first. What works as it was
-//! configured, such as a limit that refuses, is no fault.
+//! The health summary: one sentence, and a list of problems ordered by severity. Configured behavior,
+//! such as a rate limit that rejects requests, is not a problem.
 
-use std::collections::BTreeMap;
+mod backends;
+
+use std::collections::{BTreeMap, HashSet};
 
 use serde::{Deserialize, Serialize};
 
 use super::super::humanize;
 use super::history::BAD_SHARE;
 use super::{BackendRow, NodePart, NodeRow, Overview, RuleRow};
-use crate::http::groups::is_served;
 
-/// Most problems that are told one by one.
-const MOST: usize = 20;
-/// Errors a second from which they are a problem, besides their share.
-const MANY_ERRORS: f64 = 0.2;
+/// Maximum number of problems in the list.
+const MAX_PROBLEMS: usize = 20;
+/// Errors per second below which the error rate is not reported, however high it is.
+const MIN_ERRORS: f64 = 0.2;
 
-/// Who waits for so long in a queue notices it, seconds.
+/// Queue time, in seconds, from which waiting clients are reported.
 pub const LONG_WAIT_S: f64 = 1.0;
 
-/// How bad something is.
+/// Severity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Level {
-    /// As it should be.
+    /// Healthy.
     #[default]
     Good,
-    /// Clients notice nothing yet.
+    /// Degraded, with little or no effect on clients.
     Warn,
-    /// Clients are refused, or a node is lost.
+    /// Requests are failing, or a node is lost.
     Bad,
 }
 
-/// The judgement of an overview.
+/// The health summary of an overview.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Verdict {
-    /// That of the worst problem.
+    /// The severity of the worst problem.
     pub level: Level,
     /// One sentence.
     pub text: String,
-    /// The worst first.
+    /// Most severe first.
     pub problems: Vec<Problem>,
 }
 
-/// One thing that is wrong.
+/// One problem.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Problem {
-    /// How bad it is.
+    /// Severity.
     pub level: Level,
-    /// What and where.
+    /// Description.
     pub text: String,
-    /// Since when, where it is known.
+    /// Start time, if known.
     pub since: Option<f64>,
-    /// For how long, seconds.
+    /// Duration in seconds.
     pub since_s: Option<f64>,
-    /// The list of the overview that tells more.
+    /// The list of the overview that has the details.
     pub section: String,
-    /// Where the runbook says what to do.
+    /// The runbook heading for this problem.
     pub help: String,
 }
 
@@ -67,8 +68,8 @@ impl Problem {
     }
 }
 
-/// Judges `overview`, to which the nodes have said `parts`, at `now`, seconds since 1970. `groups`: the weights of those that share
-/// the requests of a route, by name.
+/// Evaluates `overview` and the nodes' own reports at `now` (Unix seconds). `groups` has the pool
+/// weights of each route that splits its traffic.
 pub fn verdict(
     overview: &Overview,
     groups: &[&BTreeMap<String, u32>],
@@ -78,67 +79,75 @@ pub fn verdict(
     let mut problems: Vec<Problem> = overview.nodes.iter().filter_map(node).collect();
     for (node, part) in parts {
         problems.extend(part.faults.iter().map(|fault| {
-            let text = format!("{node}: {}", fault.text);
+            let text = format!("Node {node}: {}", fault.text);
             Problem::new(Level::Bad, text, fault.since, "nodes", &fault.help)
         }));
     }
-    backends(&overview.backends, groups, &mut problems);
+    problems.extend(backends::problems(&overview.backends, groups));
     let rules = || overview.rules.iter().filter(|rule| rule.route.is_none());
     problems.extend(rules().filter_map(errors));
     problems.extend(rules().filter_map(|rule| waits(rule, now)));
     certificates(overview, &mut problems);
-    // Those of one level stay in their order.
+    // The sort is stable, so nodes stay ahead of backends within a level.
     problems.sort_by_key(|problem| std::cmp::Reverse(problem.level));
     let level = problems.first().map_or(Level::Good, |worst| worst.level);
     let text = match &problems[..] {
-        [] => all_well(overview),
+        [] => healthy(overview),
         [one] => one.text.clone(),
-        [worst, ..] => format!("{} things are wrong; the worst: {}", problems.len(), worst.text),
+        [worst, ..] => format!("{} problems. {}", problems.len(), worst.text),
     };
-    problems.truncate(MOST);
+    problems.truncate(MAX_PROBLEMS);
     for problem in &mut problems {
         problem.since_s = problem.since.map(|since| (now - since).max(0.0));
     }
     Verdict { level, text, problems }
 }
 
-fn all_well(overview: &Overview) -> String {
-    let figure = |count: usize, what: &str| match count {
-        1 => format!("1 {what}"),
-        _ => format!("{count} {what}s"),
+fn healthy(overview: &Overview) -> String {
+    let counted = |count: u64, noun: &str| {
+        format!("{} {noun}{}", humanize::count(count), if count == 1 { "" } else { "s" })
     };
-    let nodes = overview.nodes.iter().filter(|node| node.state == "alive").count();
-    let mut backends = figure(overview.backends.len(), "backend");
-    let drained = overview.backends.iter().filter(|backend| backend.state == "drain").count();
+    // A backend that several rules share counts once.
+    let addresses = |select: fn(&BackendRow) -> bool| {
+        let selected = overview.backends.iter().filter(|backend| select(backend));
+        selected.map(|backend| &backend.address).collect::<HashSet<_>>().len() as u64
+    };
+    let nodes = overview.nodes.iter().filter(|node| node.state == "alive").count() as u64;
+    let backends = counted(addresses(|_| true), "backend");
+    let mut text = format!("Healthy: {}, {backends}", counted(nodes, "node"));
+    let drained = addresses(|backend| backend.state == "drain");
     if drained > 0 {
-        backends += &format!(" ({drained} drained)");
+        text += &format!(" ({drained} drained)");
     }
-    let whole = overview.rules.iter().filter(|rule| rule.route.is_none());
-    let rate = whole.map(|rule| rule.rate).sum::<f64>().round() as u64;
-    let requests = if rate == 1 { "request" } else { "requests" };
-    let rate = humanize::count(rate);
-    format!("All is well: {}, {backends}, {rate} {requests} a second", figure(nodes, "node"))
+    for (protocol, noun) in [("http", "request"), ("tcp", "connection")] {
+        let rules = overview.rules.iter().filter(|rule| rule.route.is_none());
+        let rules = rules.filter(|rule| rule.protocol.as_deref() == Some(protocol));
+        if let Some(rate) = rules.map(|rule| rule.rate).reduce(|sum, rate| sum + rate) {
+            text += &format!(", {}/s", counted(rate.round() as u64, noun));
+        }
+    }
+    text
 }
 
 fn node(node: &NodeRow) -> Option<Problem> {
     let (name, since) = (&node.name, Some(node.since));
-    let why = node.why.as_deref().unwrap_or("it does not say why");
+    let why = node.why.as_deref().unwrap_or("no reason given");
     let (level, text, since, help) = match node.state.as_str() {
-        "failed" => (Level::Bad, format!("node {name} has failed"), since, "TidegateNodeFailed"),
+        "failed" => (Level::Bad, format!("Node {name} has failed"), since, "TidegateNodeFailed"),
         "suspect" => {
-            (Level::Bad, format!("node {name} does not answer"), since, "TidegateNodeFailed")
+            (Level::Bad, format!("Node {name} is not responding"), since, "TidegateNodeFailed")
         }
         "left" => return None,
         _ if !node.ready => {
-            let text = format!("node {name} takes no traffic: {why}");
+            let text = format!("Node {name} is not ready: {why}");
             (Level::Warn, text, None, "first-whatever-it-is")
         }
         _ if node.connections.is_none() => {
-            let text = format!("figures lack node {name}: {why}");
+            let text = format!("No metrics from node {name}: {why}");
             (Level::Warn, text, None, "first-whatever-it-is")
         }
         _ if node.drift => {
-            let text = format!("node {name} runs another configuration");
+            let text = format!("Node {name} has a different configuration");
             (Level::Warn, text, node.drift_since, "TidegateConfigDrift")
         }
         _ => return None,
@@ -146,68 +155,19 @@ fn node(node: &NodeRow) -> Option<Problem> {
     Some(Problem::new(level, text, since, "nodes", help))
 }
 
-/// Those that are down or ejected, a line for each rule.
-fn backends(
-    backends: &[BackendRow],
-    groups: &[&BTreeMap<String, u32>],
-    problems: &mut Vec<Problem>,
-) {
-    let mut by_rule: BTreeMap<&str, Vec<&BackendRow>> = BTreeMap::new();
-    for backend in backends {
-        by_rule.entry(&backend.rule).or_default().push(backend);
-    }
-    let usable = |rule: &str| {
-        let all = by_rule.get(rule).into_iter().flatten();
-        all.filter(|backend| backend.state == "up" && backend.weight > 0).count()
-    };
-    let others_serve = |rule: &str| {
-        let mut routes = groups.iter().filter(|route| route.contains_key(rule));
-        routes.any(|route| is_served(route.iter().map(|(name, weight)| (*weight, usable(name)))))
-    };
-    for (&rule, all) in &by_rule {
-        let out =
-            || all.iter().filter(|backend| ["down", "ejected"].contains(&backend.state.as_str()));
-        if usable(rule) == 0 && !others_serve(rule) {
-            // Since the last one went.
-            let since = all.iter().filter_map(|backend| backend.since).reduce(f64::max);
-            let text = match out().next() {
-                Some(first) => {
-                    format!("{rule} has no backend that can be used: {}", why(first))
-                }
-                None => format!(
-                    "{rule} has no backend that takes traffic: all are drained or without weight"
-                ),
-            };
-            problems.push(Problem::new(Level::Bad, text, since, "backends", "TidegateNoBackend"));
-            continue;
-        }
-        let Some(first) = out().next() else { continue };
-        let text = match out().count() {
-            1 => format!("{rule}: {} is {}: {}", first.address, first.state, why(first)),
-            many => format!("{rule}: {many} of {} backends are out: {}", all.len(), why(first)),
-        };
-        let since = out().filter_map(|backend| backend.since).reduce(f64::min);
-        problems.push(Problem::new(Level::Warn, text, since, "backends", "TidegateBackendDown"));
-    }
-}
-
-fn why(backend: &BackendRow) -> &str {
-    backend.why.as_deref().filter(|why| !why.is_empty()).unwrap_or(&backend.state)
-}
-
 fn errors(rule: &RuleRow) -> Option<Problem> {
     let share = rule.errors / rule.rate.max(rule.errors);
-    (rule.errors > MANY_ERRORS && share > BAD_SHARE).then(|| {
+    (rule.errors > MIN_ERRORS && share > BAD_SHARE).then(|| {
         let level = if share > 5.0 * BAD_SHARE { Level::Bad } else { Level::Warn };
-        let text = format!("{}: {:.0} % of what clients ask for fails", rule.rule, 100.0 * share);
+        let text = format!("Rule {} has an error rate of {:.0}%", rule.rule, 100.0 * share);
         Problem::new(level, text, rule.failing_since, "rules", "TidegateRequestsFail")
     })
 }
 
-/// A queue that moves is as it was configured.
+/// Short waits are normal for a configured queue.
 fn waits(rule: &RuleRow, now: f64) -> Option<Problem> {
     (rule.longest_wait_s >= LONG_WAIT_S).then(|| {
-        let text = format!("{}: clients wait until there is room for them", rule.rule);
+        let text = format!("Rule {} is queuing clients at a concurrency limit", rule.rule);
         let since = (now - rule.longest_wait_s).round();
         Problem::new(Level::Warn, text, Some(since), "rules", "TidegateSessionsFail")
     })
@@ -219,8 +179,8 @@ fn certificates(overview: &Overview, problems: &mut Vec<Problem>) {
         let Some(trouble) = &status.trouble else { continue };
         let over = certificate.left_s <= 0.0;
         let level = if over { Level::Bad } else { Level::Warn };
-        let text = format!("{} {}: {trouble}", status.kind.replace('_', " "), status.name);
-        // Before its end the text says how much time is left.
+        let text = format!("TLS {} {}: {trouble}", status.kind.replace('_', " "), status.name);
+        // Before expiry, the text already states the remaining time.
         let since = over.then_some(status.expires_s);
         problems.push(Problem::new(level, text, since, "certificates", "TidegateCertificateEnds"));
     }

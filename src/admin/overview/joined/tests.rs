@@ -1,8 +1,10 @@
 use super::*;
 use crate::admin::api_types::{Requests, Route};
 use crate::admin::fake::FakeNode;
+use crate::admin::overview::history::Totals;
+use crate::admin::overview::history::backends::BackendReport;
 use crate::admin::overview::verdict::Level;
-use crate::admin::overview::{DownBackend, Fault};
+use crate::admin::overview::{DownBackend, Fault, MetricsCoverage};
 
 /// 23 December 2026.
 const NOW: u64 = 1_798_000_000_000;
@@ -50,8 +52,53 @@ fn what_nodes_say_adds_up() {
         (rule.rate, rule.active, limit.admitted, limit.refused),
         (40.0, Some(10), 80.0, 0.8)
     );
-    assert_eq!(overview.verdict.text, "All is well: 2 nodes, 1 backend, 40 requests a second");
+    assert_eq!(overview.verdict.text, "Healthy: 2 nodes, 1 backend, 40 connections/s");
     assert_eq!(overview.verdict.level, Level::Good);
+}
+
+/// A node that served `count` requests in one step, a quarter of them with a 5xx status. All of them
+/// fall into the latency bucket `bucket`.
+fn http_part(count: u64, bucket: usize) -> NodePart {
+    let statuses = [0, count / 4 * 3, 0, 0, count / 4];
+    let times = vec![(bucket, count)].into();
+    let totals = Totals { count, errors: count / 4, statuses, times, ..Totals::default() };
+    let pools = [("web".to_owned(), vec![("10.0.0.7:8081".to_owned(), totals)])].into();
+    let report = BackendReport { steps: 1, pools, truncated: false };
+    let (_, _, traffic) = report.rates().next().unwrap();
+    let route = Subject { route: Some("api".into()), ..web(None) };
+    let traffic = vec![(web(None), traffic.clone()), (route, traffic)];
+    NodePart { traffic, backends: Some(report), ..NodePart::default() }
+}
+
+#[test]
+fn backend_traffic_and_status_classes_add_up_across_nodes() {
+    // Bucket 16 ends at 10 ms, and bucket 23 at 100 ms.
+    let answers = [answer("n1", http_part(72, 16)), answer("n2", http_part(8, 23))];
+    let overview = joined(&busy(), &answers, NOW);
+    let statuses = BTreeMap::from([("2xx".to_owned(), 30.0), ("5xx".to_owned(), 10.0)]);
+    let [used, idle] = &overview.backends[..] else { panic!("{:?}", overview.backends) };
+    assert_eq!((used.rate, used.errors, &used.statuses), (Some(40.0), Some(10.0), &statuses));
+    assert!(used.p50.unwrap() <= 10.0 && used.p99.unwrap() > 75.0, "{used:?}");
+    assert_eq!((idle.rate, idle.p50), (Some(0.0), None));
+    assert_eq!(overview.rules[0].statuses, statuses);
+    let rates: Vec<_> = overview.nodes.iter().map(|node| node.request_rate).collect();
+    assert_eq!(rates, [Some(36.0), Some(4.0), None], "routes are not counted twice");
+}
+
+#[test]
+fn an_older_peer_contributes_rates_but_no_backend_metrics() {
+    let released = r#"{"connections": 1, "traffic": [
+        [{"rule": "web", "route": null, "limit": null},
+         {"rate": 5.0, "errors": 0.0, "up": 0.0, "down": 0.0, "times": [[16, 30]]}],
+        [{"rule": "db", "route": null, "limit": null},
+         {"rate": 2.0, "errors": 0.5, "up": 0.0, "down": 0.0, "times": []}]]}"#;
+    let older = answer("n2", serde_json::from_str(released).unwrap());
+    let overview = joined(&well(), &[answer("n1", http_part(8, 16)), older], NOW);
+    let [new, old] = &overview.nodes[..] else { panic!("{:?}", overview.nodes) };
+    assert_eq!(new.metrics, Some(MetricsCoverage::Full));
+    assert_eq!(old.metrics, Some(MetricsCoverage::Basic));
+    assert_eq!((old.request_rate, old.connection_rate), (Some(5.0), Some(2.0)));
+    assert_eq!((overview.rules[0].rate, overview.backends[0].rate), (9.0, Some(4.0)));
 }
 
 #[test]
@@ -71,22 +118,20 @@ fn who_waits_long_for_room_is_a_problem_and_limits_add_up_unless_they_are_shared
     assert_eq!(problems(&overview), [""; 0], "a queue that moves is no fault");
     let overview = of_both(true, 4.0);
     assert_eq!(overview.rules[0].limit, Some(10));
-    assert_eq!(problems(&overview), ["web: clients wait until there is room for them"]);
+    assert_eq!(problems(&overview), ["Rule web is queuing clients at a concurrency limit"]);
     assert_eq!(overview.verdict.problems[0].since_s, Some(4.0));
 }
 
 #[test]
 fn what_is_wrong_is_said_the_worst_first() {
     let overview = joined(&busy(), &[answer("n1", part(1.0)), answer("n2", part(1.0))], NOW);
-    assert_eq!(problems(&overview)[0], "node n3 has failed");
-    assert!(problems(&overview).contains(&"node n2 runs another configuration"));
-    assert!(problems(&overview).iter().any(|text| text.starts_with("web: 10.0.0.8:8081 is down")));
-    assert_eq!(overview.verdict.level, Level::Bad);
+    assert_eq!(problems(&overview)[0], "Node n3 has failed");
+    assert!(problems(&overview).contains(&"Node n2 has a different configuration"));
     assert!(
-        overview.verdict.text.starts_with("3 things are wrong; the worst: node n3"),
-        "{:?}",
-        overview.verdict
+        problems(&overview).iter().any(|text| text.starts_with("Backend 10.0.0.8:8081 is down"))
     );
+    assert_eq!(overview.verdict.level, Level::Bad);
+    assert!(overview.verdict.text.starts_with("3 problems. Node n3"), "{:?}", overview.verdict);
     assert_eq!(overview.verdict.problems[0].since_s, Some(2.0));
 }
 
@@ -96,7 +141,7 @@ fn a_rule_whose_last_backend_is_drained_is_no_good_cluster() {
     views.backends.backends[0].state = "drain".into();
     let overview = joined(&views, &[], NOW);
     assert_eq!(overview.verdict.level, Level::Bad);
-    assert!(problems(&overview)[0].starts_with("web has no backend that takes traffic"));
+    assert!(problems(&overview)[0].starts_with("No backend available for web: all"));
 }
 
 #[test]
@@ -114,7 +159,7 @@ fn a_group_whose_requests_another_one_serves_is_no_rule_without_backends() {
     };
     views.rules.rules[0].routes = vec![route(9)];
     let told = joined(&views, &[], NOW);
-    assert!(problems(&told).iter().any(|text| text.starts_with("web#2: ")), "{told:?}");
+    assert!(problems(&told).iter().any(|text| text.contains(" in web#2")), "{told:?}");
     assert_eq!(level(&views), Level::Warn);
     views.rules.rules[0].routes = vec![route(0)];
     assert_eq!(level(&views), Level::Bad, "the first gets no requests");
@@ -126,14 +171,14 @@ fn a_node_that_gives_no_answer_or_is_not_ready_says_why() {
     let overview = joined(&well(), &[answer("n1", part(1.0)), silent], NOW);
     assert_eq!(overview.nodes[1].why.as_deref(), Some("runs an older version"));
     assert!(overview.nodes[1].ready && overview.verdict.level == Level::Warn);
-    assert_eq!(problems(&overview), ["figures lack node n2: runs an older version"]);
+    assert_eq!(problems(&overview), ["No metrics from node n2: runs an older version"]);
 
     let draining = NodePart { not_ready: vec!["draining".into()], ..part(0.0) };
     let (text, help) = ("the file is refused".into(), "TidegateConfigRefused".into());
     let faults = vec![Fault { text, help, since: Some(NOW as f64 / 1000.0 - 60.0) }];
     let refused = NodePart { faults, ..part(0.0) };
     let overview = joined(&well(), &[answer("n1", refused), answer("n2", draining)], NOW);
-    let expected = ["n1: the file is refused", "node n2 takes no traffic: draining"];
+    let expected = ["Node n1: the file is refused", "Node n2 is not ready: draining"];
     assert_eq!(problems(&overview), expected);
     assert_eq!(overview.verdict.problems[0].since_s, Some(60.0));
 }
@@ -145,7 +190,7 @@ fn a_drained_backend_says_since_when_and_where_it_was_ordered() {
     views.status.overlay[0].since = time::rfc3339(NOW - 600_000);
     let overview = joined(&views, &[], NOW);
     let row = &overview.backends[1];
-    assert_eq!((row.since_s, row.why.as_deref()), (Some(600.0), Some("ordered at n2")));
+    assert_eq!((row.since_s, row.why.as_deref()), (Some(600.0), Some("override issued on n2")));
 }
 
 #[test]
@@ -186,7 +231,7 @@ fn one_certificate_of_two_nodes_is_one_row() {
     let overview = joined(&well(), &[answer("n1", own.clone()), answer("n2", own)], NOW);
     let [row] = &overview.certificates[..] else { panic!("{:?}", overview.certificates) };
     assert_eq!((row.nodes.len(), row.left_s), (2, 761_600.0));
-    assert!(problems(&overview)[0].starts_with("certificate example.com: expires"));
+    assert!(problems(&overview)[0].starts_with("TLS certificate example.com: expires"));
 }
 
 #[test]

@@ -1,0 +1,160 @@
+//! Recent traffic per backend. A node can have thousands of backends, so it keeps no time series for
+//! them, only the counter increases of the last few steps.
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+
+use serde::{Deserialize, Serialize};
+
+use super::{RECENT, Totals, Traffic};
+
+/// Upper estimate of the JSON size of one backend without its address and latency buckets.
+const ENTRY_BYTES: usize = 160;
+/// Upper estimate of the JSON size of one latency bucket.
+const BUCKET_BYTES: usize = 16;
+
+/// The counters of one pool's backends, by address.
+pub type PoolTotals = Vec<(String, Totals)>;
+
+/// One node's recent traffic to its backends.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackendReport {
+    /// Number of steps that the counts cover.
+    pub steps: usize,
+    /// Counter increases by pool (`rule` or `rule/route`). Idle backends are omitted.
+    pub pools: BTreeMap<String, PoolTotals>,
+    /// Whether backends were omitted to keep the report within its size limit.
+    pub truncated: bool,
+}
+
+impl BackendReport {
+    /// The pool, address and rates of each backend.
+    pub fn rates(&self) -> impl Iterator<Item = (&str, &str, Traffic)> {
+        self.pools.iter().flat_map(move |(pool, backends)| {
+            backends.iter().map(move |(address, totals)| {
+                (pool.as_str(), address.as_str(), totals.rates(self.steps))
+            })
+        })
+    }
+}
+
+/// Turns the cumulative counters of backends into a [`BackendReport`].
+#[derive(Debug, Default)]
+pub struct BackendHistory {
+    steps: usize,
+    pools: BTreeMap<String, HashMap<String, Window>>,
+}
+
+#[derive(Debug, Default)]
+struct Window {
+    previous: Totals,
+    increases: VecDeque<Totals>,
+}
+
+impl BackendHistory {
+    /// Records the counters at the end of a step. Backends that are not listed are forgotten.
+    pub fn record(&mut self, pools: impl IntoIterator<Item = (String, PoolTotals)>) {
+        self.steps = RECENT.min(self.steps + 1);
+        let mut known = std::mem::take(&mut self.pools);
+        for (pool, backends) in pools {
+            let mut known = known.remove(&pool).unwrap_or_default();
+            let windows = backends.into_iter().map(|(address, totals)| {
+                let mut window = known.remove(&address).unwrap_or_default();
+                if window.increases.len() == RECENT {
+                    window.increases.pop_front();
+                }
+                window.increases.push_back(totals.since(&window.previous));
+                window.previous = totals;
+                (address, window)
+            });
+            self.pools.entry(pool).or_insert_with(|| windows.collect());
+        }
+    }
+
+    /// The recent traffic, in at most `max_bytes` of JSON. Pools are added in name order, so that all
+    /// nodes omit the same ones.
+    pub fn report(&self, max_bytes: usize) -> BackendReport {
+        let mut report = BackendReport { steps: self.steps, ..BackendReport::default() };
+        let mut bytes = 0;
+        for (pool, windows) in &self.pools {
+            let sums = windows.iter().map(|(address, window)| (address, window.sum()));
+            let active = sums.filter(|(_, sum)| sum.count > 0 || sum.errors > 0);
+            let active: PoolTotals = active.map(|(address, sum)| (address.clone(), sum)).collect();
+            if active.is_empty() {
+                continue;
+            }
+            // JSON escaping can double the length of a name.
+            let size = 2 * pool.len() + active.iter().map(json_size).sum::<usize>();
+            if bytes + size > max_bytes {
+                report.truncated = true;
+                continue;
+            }
+            bytes += size;
+            report.pools.insert(pool.clone(), active);
+        }
+        report
+    }
+}
+
+impl Window {
+    fn sum(&self) -> Totals {
+        let mut sum = Totals::default();
+        self.increases.iter().for_each(|increase| sum.add(increase));
+        sum
+    }
+}
+
+fn json_size((address, totals): &(String, Totals)) -> usize {
+    let buckets = totals.times.iter().filter(|count| *count > 0).count();
+    ENTRY_BYTES + address.len() + BUCKET_BYTES * buckets
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pool(name: &str, count: u64) -> (String, PoolTotals) {
+        let statuses = [0, count - count / 10, 0, 0, count / 10];
+        let mut totals = Totals { count, errors: count / 10, statuses, ..Totals::default() };
+        totals.times.add([0, 0, count].into_iter());
+        (name.to_owned(), vec![("10.0.0.1:80".to_owned(), totals)])
+    }
+
+    fn rates(history: &BackendHistory) -> Vec<(f64, f64, [f64; 5])> {
+        let report = history.report(usize::MAX);
+        report.rates().map(|(_, _, now)| (now.rate, now.errors, now.statuses)).collect()
+    }
+
+    #[test]
+    fn rates_cover_the_last_steps_and_idle_backends_are_omitted() {
+        let mut history = BackendHistory::default();
+        for step in 1..=5 {
+            history.record([pool("web", 20 * step)]);
+            assert_eq!(rates(&history), [(10.0, 1.0, [0.0, 9.0, 0.0, 0.0, 1.0])], "step {step}");
+        }
+        (0..RECENT).for_each(|_| history.record([pool("web", 100)]));
+        assert_eq!(rates(&history), []);
+    }
+
+    #[test]
+    fn a_counter_reset_is_not_traffic_and_a_removed_pool_is_forgotten() {
+        let mut history = BackendHistory::default();
+        (0..=RECENT).for_each(|_| history.record([pool("web", 1000)]));
+        history.record([pool("web", 10)]);
+        assert_eq!(rates(&history), []);
+        history.record([]);
+        assert!(history.pools.is_empty());
+    }
+
+    #[test]
+    fn a_report_stays_within_its_size_limit_and_flags_truncation() {
+        let mut history = BackendHistory::default();
+        history.record((0..100).map(|index| pool(&format!("rule-{index:03}"), 1_000_000)));
+        let report = history.report(2000);
+        let json = serde_json::to_string(&report).unwrap();
+        assert!(report.truncated && json.len() <= 2000, "{json}");
+        assert!(report.pools.contains_key("rule-000"));
+        assert_eq!(serde_json::from_str::<BackendReport>(&json).unwrap(), report);
+        assert!(!history.report(usize::MAX).truncated);
+    }
+}
