@@ -8,6 +8,7 @@ mod heard;
 mod legible;
 mod pictures;
 mod proxied;
+mod traffic;
 mod visitor;
 mod windows;
 
@@ -77,7 +78,7 @@ fn every_page_shows_at_once_what_has_become_of_a_backend_and_a_node() {
     for page in &pages {
         browser.turn_to(page);
         let sentence = "document.querySelector('#verdict h2').textContent";
-        let well = "All is well: 3 nodes, 3 backends, 0 requests a second";
+        let well = "Healthy: 3 nodes, 3 backends, 0 connections/s";
         browser.until("the page says that all is well", &format!("{sentence} === '{well}'"));
         assert_eq!(browser.run("return document.querySelector('#verdict').dataset.level"), "good");
     }
@@ -90,17 +91,17 @@ fn every_page_shows_at_once_what_has_become_of_a_backend_and_a_node() {
     let question = browser.run("return document.querySelector('#ask').innerText");
     let question = question.as_str().unwrap();
     assert!(question.contains(&format!("Drain {drained}?")), "{question}");
-    assert!(question.contains("on any node, in web"), "{question}");
+    assert!(question.contains("to this backend in web"), "{question}");
     assert_eq!(nodes[1].view("status")["overlay"], serde_json::json!([]), "nobody has agreed");
     browser.click("#ask .act");
     let took = until_all_say(&browser, &pages, "\"drain\"");
     report(&format!("dashboard: a drained backend is on all pages after {took:.2?}"));
     let why = format!("return ({}).innerText", row("backends", &drained));
-    assert!(browser.run(&why).as_str().unwrap().contains("ordered at lb-1"));
+    assert!(browser.run(&why).as_str().unwrap().contains("override issued on lb-1"));
     browser.turn_to(&pages[1]);
     browser.click("#backends button[data-act=undrain]:not([hidden])");
     browser.click("#ask .act");
-    until_all_say(&browser, &pages, "All is well: 3 nodes, 3 backends, 0 requests a second");
+    until_all_say(&browser, &pages, "Healthy: 3 nodes, 3 backends, 0 connections/s");
 
     let errors = browser.log("browser");
     assert!(errors.is_empty(), "the console says: {errors:?}");
@@ -122,7 +123,7 @@ fn every_page_shows_at_once_what_has_become_of_a_backend_and_a_node() {
     browser.filter("lb-1 lb-2 node_failed");
     browser.until("the event is found", "document.querySelector('#events tbody tr')");
     browser.turn_to(&pages[2]);
-    let lost = "document.querySelector('#verdict h2').textContent.includes('says nothing since')";
+    let lost = "document.querySelector('#verdict h2').textContent.includes('No updates from')";
     browser.until("the page of the killed node says that it is old", lost);
 
     let asked = browser.log("performance").into_iter().filter_map(|message| {

@@ -1,4 +1,4 @@
-// What an operator does from the page: each asks first, and a second time where clients would be refused.
+// Operator actions. Each asks for confirmation, and asks again if it would cut off clients.
 
 import { h, set } from "./dom.js";
 import { list, plural } from "./words.js";
@@ -18,13 +18,13 @@ async function post(path, body) {
     location.reload();
   }
   if (said.reload) return reloaded(said.reload);
-  return { ok: answer.ok, text: said.done ?? said.error ?? `the node answered ${answer.status}`, doubt: doubt(said) };
+  return { ok: answer.ok, text: said.done ?? said.error ?? `the node returned status ${answer.status}`, doubt: doubt(said) };
 }
 
 /** Why the node wants to hear once more that it is meant, and by which words it hears that. */
 function doubt({ last_of: last, error }) {
-  if (last) return { text: `It is the last backend of ${last.join(", ")} that can be used: without it, clients are refused.`, body: { keep_last: false } };
-  if (error?.includes('"wide": true')) return { text: "That is a large part of all addresses.", body: { wide: true } };
+  if (last) return { text: `This is the last available backend of ${last.join(", ")}. Without it, clients will be rejected.`, body: { keep_last: false } };
+  if (error?.includes('"wide": true')) return { text: "This network covers a large part of the address space.", body: { wide: true } };
   return undefined;
 }
 
@@ -34,7 +34,7 @@ async function reloaded(number) {
     const { config } = await (await fetch("api/v1/status")).json();
     if (config.reloads >= number) {
       const faults = (config.error ?? "").split("\n").filter(Boolean);
-      if (!config.ok) return { ok: false, text: `Refused for ${plural(faults.length, "fault")}. The running configuration stays.\n\n${faults.map((fault) => `• ${fault}`).join("\n")}` };
+      if (!config.ok) return { ok: false, text: `Reload rejected with ${plural(faults.length, "error")}. The running configuration is unchanged.\n\n${faults.map((fault) => `• ${fault}`).join("\n")}` };
       return { ok: true, stays: true, text: changes(config).join("\n") };
     }
     await new Promise((resolve) => setTimeout(resolve, 200));
@@ -47,9 +47,9 @@ function changes(config) {
   const known = config.unchanged && !config.noticed;
   const rules = known ? [] : config.changed_rules.map(({ rule, change, keys }) => `Rule ${rule} ${change}${keys.length ? `: ${keys.join(", ")}` : ""}`);
   const keys = known || !config.changed_keys.length ? [] : [`Changed: ${config.changed_keys.join(", ")}`];
-  const waits = config.waits_for_restart.length ? [`Waits for a restart: ${config.waits_for_restart.join(", ")}`] : [];
+  const waits = config.waits_for_restart.length ? [`Requires a restart: ${config.waits_for_restart.join(", ")}`] : [];
   const all = [...rules, ...keys, ...waits];
-  if (known) return ["Nothing has changed: the node runs what its file says.", ...waits];
+  if (known) return ["No changes. The running configuration matches the file.", ...waits];
   return all.length ? all : ["The changed configuration was applied."];
 }
 
@@ -84,12 +84,12 @@ function ask({ title, text, verb, path, body, fields = [] }) {
     }
     if (done.ok) return void setTimeout(() => dialog.close(), 1200);
     yes.disabled = false;
-    if (done.doubt) [sent, yes.textContent] = [{ ...sent, ...done.doubt.body }, `${verb} all the same`];
+    if (done.doubt) [sent, yes.textContent] = [{ ...sent, ...done.doubt.body }, `${verb} anyway`];
   };
   dialog.showModal();
 }
 
-const CUT = { name: "cut", label: "Close its live connections as well", type: "checkbox" };
+const CUT = { name: "cut", label: "Also close open connections", type: "checkbox" };
 
 /** The rules and routes that send to it, by whichever name: a drain is for all of them. */
 function places({ address }) {
@@ -100,18 +100,18 @@ function places({ address }) {
 
 export const drain = (backend) => ask({
   title: `Drain ${backend.address}?`, verb: "Drain",
-  text: `It gets no new connections and requests on any node, in ${places(backend)}. Live ones go on.`,
+  text: `All nodes stop sending new connections and requests to this backend in ${places(backend)}. Open connections continue.`,
   path: "api/v1/backends/drain", body: { backend: backend.address, keep_last: true }, fields: [CUT],
 });
 
 export const undrain = (backend) => ask({
-  title: `Take ${backend.address} in again?`, text: `It gets connections and requests on every node, in ${places(backend)}.`, verb: "Undrain",
+  title: `Undrain ${backend.address}?`, text: `All nodes resume sending traffic to this backend in ${places(backend)}.`, verb: "Undrain",
   path: "api/v1/backends/undrain", body: { backend: backend.address },
 });
 
 export const weigh = (backend) => ask({
-  title: `Weight of ${backend.name}`, text: `Its share of ${backend.rule}, on every node. 0 takes none.`, verb: "Set",
-  path: "api/v1/backends/weight", body: { backend: backend.name, ...ruleOf(backend), keep_last: true },
+  title: `Set the weight of ${backend.name}`, text: `The weight applies to ${backend.rule} on all nodes. A backend with weight 0 receives no traffic.`, verb: "Set",
+  path: "api/v1/backends/weight", body: { backend: backend.name, ...ownerOf(backend.rule), keep_last: true },
   fields: [{ name: "weight", label: "Weight", type: "number", min: 0, max: 65535, required: true, value: backend.weight }],
 });
 
@@ -119,24 +119,39 @@ const WHO = { name: "client", label: "Address or network", placeholder: "203.0.1
 
 /** Without a `client` it is asked for. */
 export const ban = (client) => ask({
-  title: client ? `Ban ${client}?` : "Ban a client", text: "Every node refuses its new connections.", verb: "Ban", path: "api/v1/bans", body: { client },
-  fields: [...(client ? [] : [WHO]), { name: "for", label: "For (empty: until it is lifted)", value: "10m", size: 6 }, CUT],
+  title: client ? `Ban ${client}?` : "Ban a client", text: "All nodes reject new connections from this client.", verb: "Ban", path: "api/v1/bans", body: { client },
+  fields: [...(client ? [] : [WHO]), { name: "for", label: "Duration (empty for a permanent ban)", value: "10m", size: 6 }, CUT],
 });
 
 export const unban = (client) => ask({
-  title: `Lift the ban of ${client}?`, text: "It may connect again, to every node.", verb: "Unban",
+  title: `Unban ${client}?`, text: "All nodes accept connections from this client again.", verb: "Unban",
   path: "api/v1/bans/lift", body: { client },
 });
 
 export const reload = () => ask({
-  title: "Read the configuration again?", text: "This node reads its file. A file with faults changes nothing.", verb: "Reload",
+  title: "Reload the configuration?", text: "This node reloads its configuration file. If the file has errors, the running configuration is kept.", verb: "Reload",
   path: "api/v1/reload", body: {},
 });
 
-/** `web/api` is the route `api` of `web`, unless a rule has that name itself. */
-function ruleOf({ rule }) {
+/** The rule and route of a pool: `web/api` is the route `api` of `web`, unless a rule has that name. */
+export function ownerOf(pool) {
   const rules = (state.rules ?? []).filter((row) => row.route === null).map((row) => row.rule);
-  if (rules.includes(rule)) return { rule, route: "" };
-  const own = rules.filter((name) => rule.startsWith(`${name}/`)).sort((a, b) => b.length - a.length)[0];
-  return own === undefined ? { rule } : { rule: own, route: rule.slice(own.length + 1) };
+  if (rules.includes(pool)) return { rule: pool, route: "" };
+  const owner = rules.filter((name) => pool.startsWith(`${name}/`)).sort((a, b) => b.length - a.length)[0];
+  return owner === undefined ? { rule: pool } : { rule: owner, route: pool.slice(owner.length + 1) };
+}
+
+/** Creates the button `label` in `cell` once, and binds it to the row that the cell shows now. */
+export function button(cell, label, subject, title, action) {
+  let element = cell.querySelector(`button[data-act="${label}"]`);
+  if (!element) {
+    element = h("button", { type: "button", "data-act": label, title, click: () => element.action() }, label);
+    cell.append(element);
+  }
+  element.action = action;
+  // Screen readers announce a button without its row.
+  const name = `${label} ${subject}`;
+  if (element.getAttribute("aria-label") !== name) element.setAttribute("aria-label", name);
+  element.hidden = !allowed();
+  return element;
 }

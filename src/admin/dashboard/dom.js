@@ -86,7 +86,7 @@ export function table(section, caption, columns, key, page = manual(section), mo
   return (rows, level = () => "") => {
     region.hidden = rows.length === 0;
     rest.hidden = rows.length <= most;
-    if (!rest.hidden) set(rest, `${rows.length - most} more: the filter finds them`, `${rows.length} in all`);
+    if (!rest.hidden) set(rest, `${rows.length - most} more rows; use the filter to find them`, `${rows.length} rows in total`);
     keep(body, rows.slice(0, most), key, make, (tr, row) => {
       const own = level(row);
       if (tr.dataset.level !== own) tr.dataset.level = own;
@@ -99,6 +99,12 @@ export function table(section, caption, columns, key, page = manual(section), mo
       });
     });
   };
+}
+
+/** Sorts `rows` by severity, and otherwise keeps their order. */
+export function worstFirst(rows, level) {
+  const rank = (row) => ({ bad: 0, warn: 1 })[level(row)] ?? 2;
+  return rows.toSorted((a, b) => rank(a) - rank(b));
 }
 
 /** A cell with a text of the row. */

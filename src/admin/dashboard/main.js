@@ -1,20 +1,22 @@
-// The page: listens to the node, keeps what it has said last, and draws it.
+// Entry point: subscribes to the node's overview stream, keeps the latest state and draws it.
 
 import { h, keep, set } from "./dom.js";
 import { about, allowed, ban, reload } from "./acts.js";
-import { draw } from "./sections.js";
+import { drawDetail, selection } from "./detail.js";
+import { extend } from "./history.js";
+import { draw, drawNavigation } from "./sections.js";
 import { listen } from "./stream.js";
-import { ago, setClock, span } from "./words.js";
+import { ago, setClock, shortList, span } from "./words.js";
 
-/** A node sends something each second; after so many without, what is shown is old. */
+/** The node sends an update every second. After this many seconds without one, the data is stale. */
 const SILENT_S = 5;
-const MOST_EVENTS = 200;
+const MAX_EVENTS = 200;
 
 const byId = (id) => document.getElementById(id);
 const state = {};
 let [heard, words, pending] = [0, [], false];
 
-/** Takes in what has changed of the overview: parts, or fields of some rows by their place in the list. */
+/** Applies an update, which has complete lists or the changed fields of rows by index. */
 function take(news) {
   for (const [name, part] of Object.entries(news)) {
     const old = state[name];
@@ -22,39 +24,18 @@ function take(news) {
     else for (const [at, fields] of Object.entries(part)) old[at] = { ...old[at], ...fields };
   }
   if (news.now) setClock(news.now);
-  if (state.history) prolong(state.history, news.history !== undefined);
+  if (state.history) extend(state.history, state.rules, news.history !== undefined);
   heard = performance.now();
   soon();
 }
 
-/** The plots come once, and go on by the rates of each step. */
-function prolong(history, fresh) {
-  const step = Math.floor(Date.now() / history.step_ms);
-  const steps = fresh ? 0 : Math.min(step - history.step, history.length);
-  history.step = step;
-  if (steps <= 0) return;
-  const { series, length } = history;
-  // Of a rule that has just come: all plots are equally long.
-  const nothing = Array(length).fill(null);
-  history.series = {};
-  for (const { rule, route, rate, errors, p50, p99 } of state.rules) {
-    const name = route === null ? rule : `${rule}/${route}`;
-    const old = series[name] ?? { rate: nothing, errors: nothing };
-    // Of steps that were missed nothing is known.
-    const next = (values, value) => [...values, ...Array(steps - 1).fill(null), value].slice(-length);
-    history.series[name] = {
-      rate: next(old.rate, rate), errors: next(old.errors, errors), p50: next(old.p50 ?? [], p50), p99: next(old.p99 ?? [], p99),
-    };
-  }
-}
-
-/** The latest events first; one that more nodes have seen comes again. */
+/** Keeps the latest event first. The node sends an event again when another node reports it. */
 function tell(event) {
-  state.events = [event, ...(state.events ?? []).filter((old) => old.id !== event.id)].slice(0, MOST_EVENTS);
+  state.events = [event, ...(state.events ?? []).filter((old) => old.id !== event.id)].slice(0, MAX_EVENTS);
   soon();
 }
 
-/** Draws with the next frame, once for all that has come; a hidden page draws nothing. */
+/** Batches updates into the next frame. A hidden page gets no frames, so it draws nothing. */
 function soon() {
   if (pending) return;
   pending = true;
@@ -71,28 +52,58 @@ function render() {
   const verdict = byId("verdict");
   if (verdict.dataset.level !== level) verdict.dataset.level = level;
   set(verdict.querySelector("h2"), text);
-  // Read aloud, and so without figures that change all the time.
-  set(byId("told"), level === "good" ? "All is well" : text.replace(/\d+ % of what/, "a part of what"));
+  // Screen readers announce this text, so it omits numbers that change constantly.
+  set(byId("told"), level === "good" ? "Healthy" : text.replace(/an error rate of \d+%/, "a high error rate"));
   keep(verdict.querySelector("ul"), problems ?? [], (problem) => problem.text, () => h("li", {}, h("a"), h("small"), h("a", { class: "help" })),
     (li, problem) => {
       const [what, since, help] = li.children;
       if (li.dataset.level !== problem.level) li.dataset.level = problem.level;
       set(what, problem.text);
       what.setAttribute("href", `#${problem.section}`);
-      set(since, problem.since === null ? "" : `for ${ago(problem.since)}`, "How long it has been so");
-      set(help, problem.help ? "what to do" : "");
+      set(since, problem.since === null ? "" : `for ${ago(problem.since)}`, "Duration of the problem");
+      set(help, problem.help ? "runbook" : "");
       if (problem.help) help.setAttribute("href", `docs/runbook#${problem.help.toLowerCase()}`);
     });
   document.title = `${level === "good" ? "" : `${level === "bad" ? "✖" : "!"} `}${state.node} – tidegate`;
-  set(byId("about"), `${state.node}, ${state.version}`, "The node that shows this page, and its version");
+  set(byId("about"), `${state.node}, ${state.version}`, "The node that serves this page, and its version");
   byId("read-only").hidden = !state.read_only;
   for (const id of ["reload", "ban"]) byId(id).hidden = !allowed();
   document.documentElement.classList.toggle("read-only", !allowed());
-  set(byId("read-only"), `Nothing can be changed from this page: ${state.read_only}.`);
-  draw(state, words);
+  set(byId("read-only"), `This page is read-only: ${state.read_only}.`);
+  const gaps = coverage(state.nodes);
+  byId("coverage").hidden = !gaps;
+  set(byId("coverage"), gaps, "Nodes that do not report all metrics");
+  const selected = selection();
+  document.querySelector("main").classList.toggle("detail-open", selected !== null);
+  drawDetail(state, selected, soon);
+  if (!selected) draw(state, words);
+  drawNavigation(state);
 }
 
-/** Why the node sends this browser away. */
+/** Names the nodes whose traffic is missing from some metrics. */
+function coverage(nodes) {
+  const named = (metrics) => shortList(nodes.filter((node) => node.metrics === metrics).map((node) => node.name));
+  const [older, truncated] = [named("basic"), named("truncated")];
+  return [
+    older && `Backend traffic and status classes do not include ${older} (older version).`,
+    truncated && `Backend traffic from ${truncated} is incomplete (too many active backends).`,
+  ].filter(Boolean).join(" ");
+}
+
+/** Switches between the overview and a detail view. */
+function navigate({ oldURL }) {
+  render();
+  const previous = new URL(oldURL).hash;
+  if (selection() || !previous.startsWith("#rule=")) return;
+  // The target was hidden when the browser tried to scroll to it.
+  byId(location.hash.slice(1))?.scrollIntoView();
+  // Keyboard users continue at the link that opened the view.
+  if (!["", "#rules"].includes(location.hash)) return;
+  [...document.querySelectorAll("#rules td a")].find((link) => link.hash === previous)?.focus();
+}
+addEventListener("hashchange", navigate);
+
+/** Shows why the node rejected the stream. */
 async function refused() {
   const answer = await fetch("api/v1/overview").catch(() => null);
   if (answer?.status === 401) location.reload();
@@ -104,16 +115,18 @@ setInterval(() => {
   const old = silent === null || silent > SILENT_S;
   document.documentElement.classList.toggle("old", old);
   if (old && heard) {
-    // What stood there is no longer known to hold.
+    // The last summary may no longer be true.
     byId("verdict").dataset.level = "bad";
-    set(byId("told"), `${state.node} says nothing any more`);
-    set(byId("verdict").querySelector("h2"), `${state.node} says nothing since ${span(silent)}: what stands below is old. Look at another node`);
+    set(byId("told"), `No updates from ${state.node}`);
+    set(byId("verdict").querySelector("h2"), `No updates from ${state.node} for ${span(silent)}. The data below is stale; open the dashboard of another node`);
   }
-  set(byId("live"), silent === null ? "connecting…" : old ? `nothing heard for ${span(silent)}` : "live");
+  set(byId("live"), silent === null ? "connecting…" : old ? `no updates for ${span(silent)}` : "live");
 }, 1000);
 
 byId("filter").addEventListener("input", (event) => {
   words = event.target.value.toLowerCase().split(/\s+/).filter(Boolean);
+  // The filter applies to the overview.
+  if (selection()) location.hash = "";
   soon();
 });
 
@@ -127,11 +140,17 @@ const turn = () => theme(themes[(themes.indexOf(document.documentElement.dataset
 byId("theme").addEventListener("click", turn);
 byId("reload").addEventListener("click", reload);
 byId("ban").addEventListener("click", () => ban());
+byId("expand").addEventListener("click", ({ target }) => {
+  target.ariaPressed = String(target.ariaPressed !== "true");
+  for (const group of document.querySelectorAll("#backends details")) group.touched = false;
+  soon();
+});
 
 document.addEventListener("keydown", (event) => {
   if (event.ctrlKey || event.metaKey || event.altKey || event.target.closest("input, dialog")) return;
   const jump = { r: "rules", b: "backends", l: "limits", n: "nodes", e: "events", v: "verdict" }[event.key];
-  if (jump) byId(jump).scrollIntoView({ behavior: "smooth" });
+  if (selection() && (jump || event.key === "Escape")) location.hash = jump ?? "rules";
+  else if (jump) byId(jump).scrollIntoView({ behavior: "smooth" });
   else if (event.key === "/") byId("filter").focus();
   else if (event.key === "t") turn();
   else if (event.key === "R") reload();

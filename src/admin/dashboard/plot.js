@@ -1,48 +1,69 @@
-// Small plots of the last minutes, as SVG.
+// Sparklines, and the line geometry that they share with the charts.
 
-const SVG = "http://www.w3.org/2000/svg";
-const [WIDTH, HEIGHT] = [180, 36];
+import { h, set } from "./dom.js";
 
-/** The latest value stands at the right end, and `length` of them fill the width: plots beside each other show the same time. */
-function path(values, most, length) {
+const [WIDTH, HEIGHT] = [300, 100];
+
+const isMeasured = (value) => value !== null && value !== undefined;
+
+/** The largest value of `lines`, or 0. */
+export const peak = (lines) => Math.max(0, ...lines.flatMap((line) => line.values.map((value) => value ?? 0)));
+
+export const isEmpty = (lines) => !lines.some((line) => line.values.some(isMeasured));
+
+/** Rounds the top of a scale up to a number whose half is also easy to read. */
+export function roundUp(value) {
+  const unit = 10 ** Math.floor(Math.log10(value));
+  return unit * [1, 2, 3, 4, 6, 8, 10].find((factor) => factor * unit >= value * (1 - 1e-9));
+}
+
+/** An empty drawing area that stretches to the size of its box. */
+export function canvas() {
+  const svg = document.createElementNS("http://www.w3.org/2000/svg", "svg");
+  svg.setAttribute("viewBox", `0 0 ${WIDTH} ${HEIGHT}`);
+  svg.setAttribute("preserveAspectRatio", "none");
+  return svg;
+}
+
+/** The latest value is at the right edge and `length` values fill the width, so all plots cover the same time range. */
+function path(values, top, length) {
   const step = WIDTH / Math.max(1, length - 1);
   const first = length - values.length;
   let [line, pen] = ["", "M"];
-  values.forEach((value, at) => {
-    // A gap where nothing was measured.
-    if (value === null || value === undefined) return void (pen = "M");
-    const y = HEIGHT - 1 - (value / most) * (HEIGHT - 2);
-    line += `${pen}${((first + at) * step).toFixed(1)} ${y.toFixed(1)}`;
-    // One that stands alone is a dot.
+  values.forEach((value, index) => {
+    if (!isMeasured(value)) return void (pen = "M");
+    line += `${pen}${((first + index) * step).toFixed(1)} ${(HEIGHT * (1 - value / top)).toFixed(1)}`;
+    // A zero-length segment makes an isolated value visible as a dot.
     if (pen === "M") line += "h0";
     pen = "L";
   });
   return line;
 }
 
-/**
- * Draws `lines` (`{ name, values }`, on one scale; a `quiet` one not while it is zero) of `length` steps into `element`, with `label` for
- * who cannot see it. The scale ends at the greatest value, and not below `least`: so noise at rest stays flat. Where nothing at all was
- * measured there is no plot.
- */
-export function plot(element, lines, label, length, least) {
-  const most = Math.max(least, ...lines.flatMap((line) => line.values.map((value) => value ?? 0)));
-  let svg = element.querySelector("svg");
-  if (!svg) {
-    svg = document.createElementNS(SVG, "svg");
-    svg.setAttribute("viewBox", `0 0 ${WIDTH} ${HEIGHT}`);
-    svg.setAttribute("preserveAspectRatio", "none");
-    svg.setAttribute("role", "img");
-    element.append(svg);
-  }
-  svg.toggleAttribute("hidden", lines.every((line) => line.values.every((value) => value === null || value === undefined)));
-  while (svg.children.length < lines.length) svg.append(document.createElementNS(SVG, "path"));
-  lines.forEach((line, at) => {
-    const drawn = svg.children[at];
-    const silent = line.quiet && line.values.every((value) => !value);
-    drawn.setAttribute("class", line.name);
-    drawn.setAttribute("d", silent ? "" : path(line.values, most, length));
+/** Draws `lines` (`{ name, values, optional }`) on a scale from 0 to `top`. An optional line is omitted while it is all zero. */
+export function drawLines(svg, lines, top, length) {
+  while (svg.children.length < lines.length) svg.append(document.createElementNS(svg.namespaceURI, "path"));
+  lines.forEach((line, index) => {
+    // The first line is painted last, so it stays visible where lines overlap.
+    const element = svg.children[lines.length - 1 - index];
+    const data = line.optional && !line.values.some(Boolean) ? "" : path(line.values, top, length);
+    if (element.getAttribute("class") !== line.name) element.setAttribute("class", line.name);
+    if (element.getAttribute("d") !== data) element.setAttribute("d", data);
   });
+}
+
+/** Draws a sparkline with its scale into `cell`. The scale reaches at least `minTop`, so that noise on an idle rule stays flat. */
+export function sparkline(cell, lines, { label, length, minTop, format }) {
+  if (!cell.firstChild) {
+    const svg = canvas();
+    svg.setAttribute("role", "img");
+    cell.append(h("div", { class: "sparkline" }, svg, h("span", { class: "scale", "aria-hidden": "true" }, h("span"), h("span", {}, "0"))));
+  }
+  const [svg, scale] = cell.firstChild.children;
+  const top = roundUp(Math.max(minTop, peak(lines)));
+  for (const element of [svg, scale]) element.toggleAttribute("hidden", isEmpty(lines));
+  drawLines(svg, lines, top, length);
+  set(scale.firstChild, format(top));
   svg.setAttribute("aria-label", label);
-  if (element.title !== label) element.title = label;
+  if (cell.title !== label) cell.title = label;
 }

@@ -13,7 +13,7 @@ form.addEventListener("submit", async (event) => {
     localStorage.setItem("change", said.change ?? "");
     return void location.reload();
   }
-  form.querySelector("output").textContent = said?.error ?? "The node does not answer.";
+  form.querySelector("output").textContent = said?.error ?? "The node is not responding.";
 });
 
 // Who comes by a link of another site is signed in, though the browser has not said so.

@@ -1,4 +1,4 @@
-// Figures as people read them.
+// Formatting of numbers, times and lists.
 
 const UNITS = ["", "k", "M", "G", "T"];
 
@@ -8,6 +8,18 @@ export function number(value) {
   let unit = 0;
   while (Math.abs(value) >= 1000 && unit < UNITS.length - 1) [value, unit] = [value / 1000, unit + 1];
   return Number(value.toPrecision(3)) + UNITS[unit];
+}
+
+/** A rate, with two significant digits below 10. */
+export function perSecond(value) {
+  if (value === null || value === undefined) return "–";
+  return `${number(value < 10 ? Number(value.toPrecision(2)) : value)}/s`;
+}
+
+/** 0.254 → "25%". Only exactly 0 and 1 are shown as 0% and 100%. */
+export function percent(share) {
+  if (share > 0 && share < 0.005) return "<1%";
+  return share < 1 && share >= 0.995 ? ">99%" : `${Math.round(100 * share)}%`;
 }
 
 /** Bytes a second as bits, as links are measured: 1.2 Mbit/s. */
@@ -47,15 +59,21 @@ export const ago = (moment) => span(moment && Date.now() / 1000 + ahead - moment
 /** How long it is until such a moment. */
 export const until = (moment) => span(moment && moment - Date.now() / 1000 - ahead);
 
-/** `1 fault`, `2 faults`. */
+/** `1 error`, `2 errors`. */
 export const plural = (count, what) => `${count} ${what}${count === 1 ? "" : "s"}`;
 
 /** `a`, `a and b`, `a, b and c`. */
 export const list = (words) => [words.slice(0, -1).join(", "), ...words.slice(-1)].filter(Boolean).join(" and ");
 
+/** As `list`, with at most three names: `a, b, c and 2 more`. */
+export const shortList = (words) => list(words.length > 3 ? [...words.slice(0, 3), `${words.length - 3} more`] : words);
+
 // Made once: to make one takes longer than all else that a row needs.
 const clock = new Intl.DateTimeFormat(undefined, { timeStyle: "medium", hourCycle: "h23" });
 const calendar = new Intl.DateTimeFormat(undefined, { dateStyle: "short", timeStyle: "medium", hourCycle: "h23" });
+
+/** `14:03:27` in the browser's time zone, from Unix milliseconds. */
+export const timeOfDay = (time) => new Date(time).toTimeString().slice(0, 8);
 
 /** The time of day, and the day when it is another. */
 export function moment(text) {

@@ -49,7 +49,7 @@ fn an_operator_bans_reloads_and_is_asked_twice_about_a_last_backend() {
         |count| move |status: &Value| status["overlay"].as_array().map(Vec::len) == Some(count);
     for sure in [false, true] {
         browser.click("#backends button[data-act=drain]");
-        agree(&browser, "It is the last backend of web that can be used");
+        agree(&browser, "This is the last available backend of web");
         assert!(drained(0)(&nodes[0].view("status")), "it was only asked");
         browser.click(if sure { "#ask .act" } else { "#ask .cancel" });
         gone(&browser);
@@ -78,10 +78,10 @@ fn an_operator_bans_reloads_and_is_asked_twice_about_a_last_backend() {
     agree(&browser, "nobody");
     browser.run("document.querySelector('#ask input[name=client]').value = ''");
     browser.write("#ask input[name=client]", "10.0.0.0/7");
-    agree(&browser, "a large part of all addresses");
+    agree(&browser, "a large part of the address space");
     browser.run("document.querySelector('#ask input[name=client]').value = ''");
     browser.write("#ask input[name=client]", "0.0.0.0/1");
-    agree(&browser, "a large part of all addresses");
+    agree(&browser, "a large part of the address space");
     for field in ["client", "for"] {
         browser.run(&format!("document.querySelector('#ask input[name={field}]').value = ''"));
     }
@@ -107,7 +107,7 @@ fn an_operator_bans_reloads_and_is_asked_twice_about_a_last_backend() {
     browser.click("#ask .cancel");
     nodes[0].replace(&with(rule(&format!("balance: fairly, weihgt: 3, backends: [\"{server}\"]"))));
     browser.click("#reload");
-    agree(&browser, "Refused");
+    agree(&browser, "Reload rejected");
     let said = browser.run("return document.querySelector('#ask output').innerText");
     let said = said.as_str().unwrap();
     assert!(said.contains("fairly") && said.contains("weihgt"), "{said}");

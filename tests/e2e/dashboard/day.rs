@@ -83,7 +83,11 @@ fn a_page_that_stays_open_grows_neither_browser_nor_node() {
     // The first minutes fill what is bounded: events and plots. What leaks then grows in each round.
     pass(0..3);
     let rest = "return document.querySelector('#events p:not([hidden])')?.textContent";
-    assert_eq!(browser.run(rest), "150 more: the filter finds them", "a list that is cut says so");
+    assert_eq!(
+        browser.run(rest),
+        "150 more rows; use the filter to find them",
+        "a list that is cut says so"
+    );
     let mut before = heap(&browser);
     let grown = (1..=3).map(|round| {
         pass(round * 3..round * 3 + 3);

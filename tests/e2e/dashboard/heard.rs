@@ -75,17 +75,17 @@ fn a_screen_reader_gets_names_tables_and_each_change_of_the_verdict() {
     browser.click("#backends summary");
     browser.until("the list is open", "document.querySelector('#backends tbody tr')");
 
-    let well = "All is well: 1 node, 1 backend, 0 requests a second";
+    let well = "Healthy: 1 node, 1 backend, 0 connections/s";
     let drain = format!("drain {server}");
     for (size, seen) in [([1400, 900], "a screen"), ([390, 844], "a phone")] {
         show(&browser, size, "light");
         let heard = Heard::of(&browser);
         for (role, name) in [
-            ("region", "Verdict"),
+            ("region", "Health summary"),
             ("heading", well),
-            ("table", "Rules and routes, over all nodes"),
+            ("table", "Rules and routes on all nodes"),
             ("table", "Backends of web"),
-            ("table", "Nodes of the cluster"),
+            ("table", "Cluster nodes"),
             ("button", &drain),
             ("button", "Reload"),
             ("button", "Ban a client…"),
@@ -96,13 +96,13 @@ fn a_screen_reader_gets_names_tables_and_each_change_of_the_verdict() {
         let named = heard.0.iter().filter(|node| NAMED.contains(&Heard::role(node)));
         let nameless: Vec<_> = named.filter(|node| Heard::name(node).is_empty()).collect();
         assert!(nameless.is_empty(), "{seen}: {nameless:?}");
-        assert_eq!(heard.told(), "All is well");
+        assert_eq!(heard.told(), "Healthy");
     }
 
     backend.kill();
     until("the change is told", SOON, || {
-        Heard::of(&browser).told().starts_with("web has no backend that can be used").then_some(())
+        Heard::of(&browser).told().starts_with("No backend available for web").then_some(())
     });
     backend.restart();
-    until("its end is told", SOON, || (Heard::of(&browser).told() == "All is well").then_some(()));
+    until("its end is told", SOON, || (Heard::of(&browser).told() == "Healthy").then_some(()));
 }

@@ -112,8 +112,12 @@ fn of_a_small_cluster_with_trouble() {
     if wanted().is_some() {
         std::thread::sleep(TRAFFIC / 6);
     }
-    take(&browser, "dashboard.webp", [1280, 1000], "light");
+    take(&browser, "dashboard.webp", [1400, 1000], "light");
     take(&browser, "dashboard-phone.webp", [390, 844], "dark");
+    show(&browser, [1400, 1000], "light");
+    browser.click("#rules a[href='#rule=shop&route=cart']");
+    browser.until("the settings have loaded", "document.querySelector('#detail .card')");
+    take(&browser, "dashboard-detail.webp", [1400, 1000], "light");
     loads.into_iter().for_each(|load| drop(load.stop()));
 }
 

@@ -1,0 +1,100 @@
+// Backends, grouped by the pool (rule or route) that uses them.
+
+import * as actions from "./acts.js";
+import { h, keep, set, table, text, worstFirst } from "./dom.js";
+import { statusColumn } from "./statuses.js";
+import { active, errorsCell } from "./traffic.js";
+import { ago, ms, natural, perSecond, shortList } from "./words.js";
+
+const MAX_DOTS = 60;
+
+export const backendLevel = (backend) => ({ down: "bad", ejected: "bad", drain: "warn" })[backend.state] ?? "";
+
+/** `lb2 down, lb1 up`: nodes that disagree with the cluster's decision come first. */
+function votes(backend) {
+  const decision = backend.state === "up" ? "up" : "down";
+  const all = Object.entries(backend.votes ?? {}).sort(([one, a], [other, b]) => (a === decision) - (b === decision) || natural(one, other));
+  return all.map(([node, vote]) => `${node} ${vote}`).join(", ");
+}
+
+function details(backend) {
+  const reason = backend.why || backend.check.replace(/^by /, "checked by ");
+  return backend.otherPools?.length ? `${reason}; also in ${shortList(backend.otherPools)}` : reason;
+}
+
+export const backendColumns = [
+  { name: "Backend", title: "The resolved address", cell: text((b) => b.address, (b) => (b.name === b.address ? "" : b.name)) },
+  { name: "State", title: "The state that the cluster has agreed on", cell: (td, b) => set(td, b.state, b.why, `state ${b.state}`) },
+  { name: "For", number: true, title: "Time in this state", cell: text((b) => ago(b.since)) },
+  { name: "Rate", number: true, title: "HTTP requests or TCP connections per second, including retries and failed connection attempts", cell: text((b) => perSecond(b.rate)) },
+  { name: "Errors", number: true, title: "5xx responses, failed requests and failed connection attempts per second", cell: errorsCell },
+  statusColumn,
+  { name: "p50", number: true, title: "Median time to the response headers", cell: text((b) => ms(b.p50)) },
+  { name: "p99", number: true, title: "99th percentile of the time to the response headers", cell: text((b) => ms(b.p99)) },
+  { name: "Active", number: true, title: "Open connections or in-flight requests on all nodes, and the limit on this node", cell: text(active) },
+  { name: "Weight", number: true, title: "Load balancing weight", cell: text((b) => b.weight + (b.backup ? ", backup" : "")) },
+  { name: "Votes", number: true, title: "Nodes that see the backend as up / nodes that check it", cell: text((b) => {
+    const all = Object.values(b.votes ?? {});
+    return all.length ? `${all.filter((vote) => vote === "up").length}/${all.length}` : "–";
+  }, votes) },
+  { name: "Check", number: true, title: "Duration of the last successful health check", cell: text((b) => ms(b.latency_ms)) },
+  { name: "Details", wide: true, title: "The reason for the state, or the result of the last health check", cell: text(details, votes) },
+  { name: "Actions", acts: true, title: "Actions apply to all nodes and ask for confirmation", cell: (td, b) => {
+    actions.button(td, "drain", b.address, "Stop new connections and let open ones finish", () => actions.drain(b)).hidden ||= b.state === "drain";
+    actions.button(td, "undrain", b.address, "Return the backend to service", () => actions.undrain(b)).hidden ||= b.state !== "drain";
+    actions.button(td, "weight", b.address, "Change the weight", () => actions.weigh(b));
+  } },
+];
+
+/** Marks repeats of an unavailable backend as `duplicate`, and lists their pools in `otherPools` of its first row. */
+export function markDuplicates(backends) {
+  const firstRows = new Map();
+  return backends.map((backend) => {
+    if (backendLevel(backend) === "") return backend;
+    const key = `${backend.address} ${backend.state}`;
+    if (!firstRows.has(key)) return firstRows.set(key, { ...backend, otherPools: [] }).get(key);
+    firstRows.get(key).otherPools.push(backend.rule);
+    return { ...backend, duplicate: true };
+  });
+}
+
+/** The pools in display order. Only the first pool that contains an unavailable backend `reports` it. */
+function pools(backends) {
+  const all = new Map();
+  for (const backend of markDuplicates(backends)) {
+    if (!all.has(backend.rule)) all.set(backend.rule, { name: backend.rule, backends: [], reports: false });
+    const pool = all.get(backend.rule);
+    pool.backends.push(backend);
+    pool.reports ||= backendLevel(backend) !== "" && !backend.duplicate;
+  }
+  return [...all.values()].sort((a, b) => b.reports - a.reports);
+}
+
+function createGroup(pool, manualPage) {
+  const summary = h("summary", {}, h("strong"), h("span", { class: "dots", "aria-hidden": "true" }),
+    h("small", { title: "Requests or connections per second to these backends" }), h("span", { title: "Available backends" }));
+  const group = h("details", {}, summary);
+  group.show = table(group, `Backends of ${pool.name}`, backendColumns, (b) => b.address, manualPage);
+  group.addEventListener("toggle", () => group.fill?.());
+  // Once the user has opened or closed a group, the page no longer does.
+  summary.addEventListener("click", () => (group.touched = true));
+  return group;
+}
+
+/** Draws one collapsible group per pool. A group opens automatically if it reports a backend, or if `expanded` is set. */
+export function drawBackends(parent, backends, expanded, manualPage) {
+  keep(parent, pools(backends), (pool) => pool.name, (pool) => createGroup(pool, manualPage), (group, pool) => {
+    const [name, dots, rate, count] = group.firstElementChild.children;
+    const [up, total] = [pool.backends.filter((b) => b.state === "up").length, pool.backends.length];
+    set(name, pool.name);
+    set(rate, perSecond(pool.backends.reduce((sum, b) => sum + (b.rate ?? 0), 0)));
+    set(count, `${up} of ${total} up`, undefined, up === 0 ? "bad" : up < total ? "warn" : "quiet");
+    keep(dots, pool.backends.slice(0, MAX_DOTS), (b) => b.address, () => h("i"), (dot, b) => {
+      if (dot.className !== b.state) dot.className = b.state;
+    });
+    if (!group.touched) group.open = pool.reports || expanded;
+    // A closed group has no rows, so it costs nothing to update.
+    group.fill = () => group.show(group.open ? worstFirst(pool.backends, backendLevel) : [], backendLevel);
+    group.fill();
+  });
+}

@@ -1,0 +1,35 @@
+// The event list. Nodes log a backend event for every pool that has the backend, and the page shows it once.
+
+import { text } from "./dom.js";
+import { moment, shortList } from "./words.js";
+
+/** Pools check a backend independently, so their events for one failure can be several check intervals apart. */
+const SAME_INCIDENT_MS = 30_000;
+
+export const eventColumns = [
+  { name: "Time", title: "The reporting node's clock, in your time zone", cell: text((e) => moment(e.time), (e) => e.time) },
+  { name: "Reported by", title: "The nodes that reported the event",
+    cell: text((e) => (e.seen_by.length > 3 ? `${e.seen_by.length} nodes` : e.seen_by.join(", ")), (e) => e.seen_by.join(", ")) },
+  { name: "Type", title: "The event type, as in `tidegate events`", cell: text((e) => e.kind.replaceAll("_", " ")) },
+  { name: "Message", wide: true, title: "Description of the event",
+    cell: text((e) => (e.otherPools?.length ? `${e.text}; also in ${shortList(e.otherPools)}` : e.text)) },
+];
+
+/** Merges events of the same type for one backend in different pools. Both lists have the latest event first. */
+export function mergeBackendEvents(events) {
+  const [rows, latest] = [[], new Map()];
+  for (const event of events.toReversed()) {
+    // The subject of a backend event is `pool/address`.
+    const [, pool, address] = (event.kind.startsWith("backend_") && /^(.+)\/([^/]+:\d+)$/.exec(event.subject)) || [];
+    const first = latest.get(address);
+    const repeats = first?.kind === event.kind && first.pool !== pool && !first.otherPools.includes(pool);
+    if (repeats && Date.parse(event.time) - Date.parse(first.time) <= SAME_INCIDENT_MS) {
+      first.otherPools.push(pool);
+      first.seen_by = [...new Set([...first.seen_by, ...event.seen_by])];
+    } else {
+      rows.push(address ? { ...event, pool, otherPools: [] } : event);
+      if (address) latest.set(address, rows.at(-1));
+    }
+  }
+  return rows.reverse();
+}

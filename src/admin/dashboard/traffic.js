@@ -1,0 +1,86 @@
+// Rules and routes: the totals above the table, and the table's columns.
+
+import { h, keep, set, text } from "./dom.js";
+import { peak, sparkline } from "./plot.js";
+import { CLASSES, statusColumn } from "./statuses.js";
+import { bits, ms, number, perSecond } from "./words.js";
+
+const SPECIAL_ROUTES = new Map([["", "(default backends)"], ["#none", "(no matching route)"]]);
+
+export const routeLabel = (route) => SPECIAL_ROUTES.get(route) ?? route;
+
+/** The address of the detail view of a rule or route. */
+export const detailLink = ({ rule, route }) => `#${new URLSearchParams(route === null ? { rule } : { rule, route })}`;
+
+const waitsLong = (rule) => rule.longest_wait_s >= 1;
+
+export const ruleLevel = (rule) => {
+  if (rule.backends_total > 0 && rule.backends_up === 0) return "bad";
+  if (rule.errors > 0.05 * rule.rate && rule.errors >= 1) return "bad";
+  return rule.backends_up < rule.backends_total || rule.errors > 0 || waitsLong(rule) ? "warn" : "";
+};
+
+/** A cell with the error rate of a rule, backend or node. */
+export const errorsCell = (td, { errors }) => set(td, errors === 0 ? "0" : perSecond(errors), undefined, errors > 0 ? "number bad" : "number");
+
+/** Active connections or requests, followed by the limit if there is one. */
+export const active = (row) => (row.active === null ? "" : number(row.active) + (row.limit ? `/${number(row.limit)}` : ""));
+
+export function nameCell(td, row) {
+  if (!td.firstChild) td.append(h("a", { href: detailLink(row), title: "Show charts and settings" }), " ", h("small"));
+  td.className = row.route === null ? "rule" : "route";
+  set(td.firstChild, row.route === null ? row.rule : routeLabel(row.route));
+  set(td.lastChild, row.listen === row.rule ? "" : row.listen);
+}
+
+function rateSparkline(td, row) {
+  const lines = [{ name: "rate", values: row.series.rate }, { name: "errors", values: row.series.errors, optional: true }];
+  const [rate, errors] = lines.map((line) => perSecond(peak([line])));
+  const label = `${row.route || row.rule}: ${perSecond(row.rate)} now, peak ${rate}; errors (red) peak ${errors}`;
+  sparkline(td, lines, { label, length: row.steps, minTop: 1, format: perSecond });
+}
+
+function latencySparkline(td, row) {
+  const lines = [{ name: "p50", values: row.series.p50 }, { name: "p99", values: row.series.p99 }];
+  const label = `${row.route || row.rule}: p50 ${ms(row.p50)} and p99 ${ms(row.p99)} now, peak ${ms(peak(lines))}`;
+  sparkline(td, lines, { label, length: row.steps, minTop: 10, format: ms });
+}
+
+export const rateColumn = { name: "Rate", number: true, title: "HTTP requests per second, or new connections per second for a TCP rule", cell: text((r) => perSecond(r.rate)) };
+export const errorsColumn = { name: "Errors", number: true, title: "5xx responses and failed connections per second", cell: errorsCell };
+
+export const ruleColumns = [
+  { name: "Rule", title: "A rule with its listen addresses, followed by its routes", cell: nameCell },
+  rateColumn,
+  { name: "Rate, 5 min", wide: true, title: "The rate over the last 5 minutes, with errors in red", cell: rateSparkline },
+  errorsColumn,
+  statusColumn,
+  { name: "p50", number: true, title: "Median request duration", cell: text((r) => ms(r.p50)) },
+  { name: "p99", number: true, title: "99th percentile of the request duration", cell: text((r) => ms(r.p99)) },
+  { name: "Latency, 5 min", wide: true, title: "p50 (thin) and p99 (thick) over the last 5 minutes", cell: latencySparkline },
+  { name: "Active", number: true, title: "Open connections (in-flight requests for a route) and their limit, followed by the queue length and the longest wait", cell: (td, r) => {
+    const queue = r.waiting > 0 ? `${number(r.waiting)} queued for ${ms(1000 * r.longest_wait_s)}` : "";
+    set(td, [active(r), queue].filter(Boolean).join(", "), undefined, waitsLong(r) ? "number warn" : "number");
+  } },
+  { name: "In", number: true, title: "Data received from clients (request bodies for HTTP)", cell: text((r) => (r.route === null ? bits(r.up) : "")) },
+  { name: "Out", number: true, title: "Data sent to clients (response bodies for HTTP)", cell: text((r) => (r.route === null ? bits(r.down) : "")) },
+  { name: "Backends", number: true, title: "Available backends / all backends",
+    cell: text((r) => (r.route !== null ? "" : r.backends_total ? `${r.backends_up}/${r.backends_total}` : "–")) },
+];
+
+/** Fills the list `parent` with the totals of `rows`, followed by `extra` (`{ label, value, title }`). */
+export function drawTotals(parent, rows, extra = []) {
+  const sum = (some, read) => some.reduce((total, row) => total + (read(row) ?? 0), 0);
+  const [http, tcp] = ["http", "tcp"].map((protocol) => rows.filter((row) => row.protocol === protocol));
+  const classes = CLASSES.map((name) => ({ name, rate: sum(http, (row) => row.statuses[name]) }));
+  const totals = [
+    tcp.length > 0 && { label: "TCP connections", value: perSecond(sum(tcp, (row) => row.rate)), title: "New connections per second to TCP rules" },
+    http.length > 0 && { label: "HTTP requests", value: perSecond(sum(http, (row) => row.rate)), title: "HTTP requests per second" },
+    ...classes.filter(({ name, rate }) => http.length > 0 && (name !== "1xx" || rate > 0)).map(({ name, rate }) =>
+      ({ label: name, value: perSecond(rate), title: `${name} responses per second`, swatch: `status-${name}` })),
+    ...extra,
+  ];
+  keep(parent, totals.filter(Boolean), (total) => total.label,
+    ({ label, title, swatch }) => h("div", { title }, h("dt", {}, swatch && h("i", { class: `swatch ${swatch}` }), label), h("dd")),
+    (item, { value }) => set(item.lastChild, value));
+}
