@@ -77,6 +77,11 @@ pub fn authorize(head: &Parts, link: Link, guard: &Guard) -> Result<Authorized, 
     if link.is_careless() && !route.is_some_and(Route::is_public) {
         return Err(Box::new(refused(Refusal::Careless)));
     }
+    if !route.is_some_and(Route::accepts_any_host)
+        && let Err(refusal) = guard.authorize_reading(link, &head.headers)
+    {
+        return Err(Box::new(refused(refusal)));
+    }
     // First of all: without the token not even the existence of a path is disclosed.
     if !route.is_some_and(Route::is_public)
         && !by_session
@@ -105,11 +110,6 @@ pub fn authorize(head: &Parts, link: Link, guard: &Guard) -> Result<Authorized, 
             false => guard.authorize_change(link, &head.headers),
         };
         authorized.map_err(|refusal| Box::new(refused(refusal)))?;
-    }
-    if route.tells_much()
-        && let Err(refusal) = guard.authorize_reading(link, &head.headers)
-    {
-        return Err(Box::new(refused(refusal)));
     }
     let sessions = guard.sessions().filter(|_| route == Route::Session);
     let query = Query::of(&head.uri);

@@ -82,19 +82,9 @@ impl Route {
         matches!(self, Route::Reload | Route::Leave | Route::Command(_) | Route::KillConnections)
     }
 
-    /// Whether it shows more than the state of the node: clients, and what it runs.
-    pub(super) fn tells_much(self) -> bool {
-        let new = [
-            Route::Overview,
-            Route::OverviewStream,
-            Route::Events,
-            Route::EventStream,
-            Route::Peers,
-            Route::Connections,
-            Route::LimitedClients,
-            Route::Config,
-        ];
-        new.contains(&self)
+    /// Whether it is served under any host name, as scrapers and probes require.
+    pub(super) fn accepts_any_host(self) -> bool {
+        matches!(self, Route::Live | Route::Ready | Route::Metrics)
     }
 
     pub(super) fn allow(self) -> &'static str {

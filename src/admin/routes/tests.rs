@@ -251,3 +251,24 @@ async fn a_refused_command_comes_back_with_its_reason() {
     assert_eq!(response.headers()[ALLOW], "GET, HEAD, POST");
     assert!(fake.commands.lock().is_empty());
 }
+
+#[test]
+fn without_a_token_only_metrics_and_probes_accept_a_foreign_host() {
+    let status = |path: &str, host: &[u8]| {
+        let request = Request::get(path).header("host", host).body(()).unwrap();
+        let rejection = authorize(&request.into_parts().0, LOOPBACK, &Guard::new(None)).err();
+        rejection.map_or(200, |response| response.status().as_u16())
+    };
+    for host in [&b"site.example:9900"[..], b"localhost.site.example", b"s\xc3\xa4te.example"] {
+        for path in ["/metrics", "/livez", "/readyz"] {
+            assert_eq!(status(path, host), 200, "{path}");
+        }
+        for view in ["status", "members", "rules", "backends", "limits", "bans", "config", "x"] {
+            assert_eq!(status(&format!("/api/v1/{view}"), host), 403, "{view}");
+        }
+        assert_eq!(status("/", host), 403);
+    }
+    for host in ["localhost:9900", "127.0.0.1:1", "[::1]:9900", "10.0.0.1"] {
+        assert_eq!(status("/api/v1/status", host.as_bytes()), 200, "{host}");
+    }
+}
