@@ -7,21 +7,19 @@
 //! is not this very listener, is refused. Behind a proxy a page has the proxy's origin, which counts as
 //! the listener's own only where the configuration names it.
 
+mod rotation;
+
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::digest::{self, Digest, SHA256};
 use hyper::HeaderMap;
 use hyper::header::{AUTHORIZATION, HOST, HeaderName, ORIGIN};
-use parking_lot::Mutex;
 
 use super::link::Link;
 use super::session::Sessions;
 
-/// How long a token lets in after another has taken its place.
-const FORMER: Duration = Duration::from_secs(10);
+pub use rotation::CurrentGuard;
 
 /// The rules that a request must pass.
 #[derive(Clone, Debug)]
@@ -42,7 +40,7 @@ pub enum Refusal {
     NoToken,
     /// A wrong token was sent.
     WrongToken,
-    /// A changing call with a `Host` that is not this machine's.
+    /// `Host` names another host, as it does in a DNS rebinding attack.
     ForeignHost,
     /// A changing call from a page of another origin.
     ForeignOrigin,
@@ -71,8 +69,8 @@ impl Refusal {
                  two seconds"
             }
             Refusal::ForeignHost => {
-                "the Host header does not name this machine; call 127.0.0.1 or localhost, or name the \
-                 proxy in admin.trusted_origins"
+                "the Host header does not name this machine; use 127.0.0.1 or localhost, or set \
+                 admin.token_file and list the proxy in admin.trusted_origins"
             }
             Refusal::ForeignOrigin => "calls from pages of another origin are refused",
             Refusal::TokenNeeded => {
@@ -130,18 +128,20 @@ impl Guard {
         self.sessions.as_ref()
     }
 
-    /// Checks a call that tells much of clients and configuration, where no token is needed: a name that
-    /// leads to loopback may be that of a foreign page.
+    /// Protects a listener without a token from DNS rebinding: `Host` must be `localhost` or an IP
+    /// address, because any other name may belong to a website.
     ///
     /// # Errors
-    /// It names a host that is not this machine.
+    /// `Host` is another name.
     pub fn authorize_reading(&self, link: Link, headers: &HeaderMap) -> Result<(), Refusal> {
-        let host = single_value(headers, HOST).unwrap_or_default();
-        let named = || is_loopback_host(host) || is_address(host);
-        if self.token.is_some() || !link.is_local() || host.is_empty() || named() {
+        // Browsers always send `Host`, so a request without it does not come from a website.
+        if self.token.is_some() || !link.is_local() || !headers.contains_key(HOST) {
             return Ok(());
         }
-        Err(Refusal::ForeignHost)
+        match single_value(headers, HOST) {
+            Some(host) if host.is_empty() || is_loopback_host(host) || is_address(host) => Ok(()),
+            _ => Err(Refusal::ForeignHost),
+        }
     }
 
     /// Whether the request is a browser's that has shown the token.
@@ -232,44 +232,6 @@ impl Guard {
     }
 }
 
-/// The guard of the token that holds now, which a reload may change.
-#[derive(Debug)]
-pub struct CurrentGuard(Mutex<Held>);
-
-#[derive(Debug)]
-struct Held {
-    token: Option<String>,
-    guard: Arc<Guard>,
-    /// The one before, and until when it lets in as well.
-    former: Option<(Arc<Guard>, Instant)>,
-}
-
-impl CurrentGuard {
-    /// Begins with `token`, and [trusts](Guard::trusting) pages of these `origins`.
-    pub fn new(token: Option<String>, origins: Vec<String>) -> Self {
-        let guard = Arc::new(Guard::new(token.as_deref()).trusting(origins));
-        CurrentGuard(Mutex::new(Held { token, guard, former: None }))
-    }
-
-    /// The guard for a request with these `headers`, while `token` holds, or the last one. Who shows the one before is
-    /// still let in for a moment: it may have asked for the reload, and waits for what comes of it.
-    pub fn of(&self, now: Instant, token: Option<String>, headers: &HeaderMap) -> Arc<Guard> {
-        let mut held = self.0.lock();
-        if token.is_some() && held.token != token {
-            let origins = held.guard.trusted.clone();
-            let guard = Arc::new(Guard::new(token.as_deref()).trusting(origins));
-            let former = std::mem::replace(&mut held.guard, guard);
-            (held.token, held.former) = (token, Some((former, now + FORMER)));
-        }
-        held.former.take_if(|(_, until)| *until <= now);
-        let shows = |guard: &Guard| guard.token.is_some() && guard.authenticate(headers).is_ok();
-        match &held.former {
-            Some((former, _)) if shows(former) => Arc::clone(former),
-            _ => Arc::clone(&held.guard),
-        }
-    }
-}
-
 /// The header's value, when there is exactly one and it is plain ASCII.
 fn single_value(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
     let mut values = headers.get_all(name).iter();
@@ -350,20 +312,6 @@ mod tests {
         let two = headers(&[(AUTHORIZATION, "Bearer s3cret"), (AUTHORIZATION, "Bearer x")]);
         assert_eq!(guard.authenticate(&two), Err(Refusal::NoToken));
         assert_eq!(Guard::new(None).authenticate(&HeaderMap::new()), Ok(()));
-    }
-
-    #[test]
-    fn a_changed_token_takes_the_place_of_the_former_which_holds_for_a_moment() {
-        let (began, guard) =
-            (crate::base::time::now(), CurrentGuard::new(Some("one".to_owned()), Vec::new()));
-        let let_in = |after: u64, holds: &str, shown: &str| {
-            let headers = headers(&[(AUTHORIZATION, &format!("Bearer {shown}"))]);
-            let now = began + Duration::from_secs(after);
-            guard.of(now, Some(holds.to_owned()), &headers).authenticate(&headers).is_ok()
-        };
-        assert!(let_in(0, "one", "one") && !let_in(0, "one", "two"));
-        assert!(let_in(1, "two", "two") && let_in(2, "two", "one") && !let_in(2, "two", "three"));
-        assert!(let_in(11, "two", "two") && !let_in(11, "two", "one"));
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! The admin listener, and the one for probes alone: HTTP/1.1 on the control runtime, bounded in every direction, so that no
 //! client can harm the node or lock its operator out.
 
+mod reauthorize;
 mod tls;
 
 use std::collections::VecDeque;
@@ -10,6 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http_body_util::{BodyExt, Limited};
+use hyper::Method;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -18,12 +20,12 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{AbortHandle, JoinSet};
 
 use super::commands::MAX_BODY;
-use super::guard::CurrentGuard;
 use super::node_api::NodeApi;
 use super::routes;
 use crate::base::{DrainWatch, Draining, time};
 use crate::net;
 
+use reauthorize::Credentials;
 use tls::Terminators;
 
 pub use super::link::Link;
@@ -47,6 +49,8 @@ const SPARE_DESCRIPTORS: usize = 8;
 pub struct ServerPlan {
     /// Required for everything but the probes, until the node has another.
     pub token: Option<String>,
+    /// How long a token remains valid after it was replaced.
+    pub token_grace: Duration,
     /// Of proxies in front whose pages are this node's own, as browsers write them.
     pub trusted_origins: Vec<String>,
     /// Most connections at once. One more closes the *oldest*, so that idle or hostile ones can
@@ -64,6 +68,7 @@ impl ServerPlan {
     pub fn new(token: Option<String>) -> Self {
         ServerPlan {
             token,
+            token_grace: Duration::from_secs(10),
             trusted_origins: Vec::new(),
             max_connections: 256,
             header_timeout: Duration::from_secs(10),
@@ -82,7 +87,7 @@ struct Shared {
 /// What a listener answers.
 enum Scope {
     /// Everything, to whom the guard lets.
-    Admin(Box<CurrentGuard>),
+    Admin(Credentials),
     /// Whether the node is ready, to anybody.
     Readiness,
 }
@@ -96,10 +101,13 @@ pub async fn serve(
     api: Arc<dyn NodeApi>,
     drain: DrainWatch,
 ) {
-    let guard = CurrentGuard::new(plan.token.clone(), plan.trusted_origins.clone());
-    let scope = Scope::Admin(Box::new(guard));
-    let terminators = Terminators::default();
-    serve_scope(Shared { plan, terminators, scope, api }, listener, drain).await;
+    let credentials = Credentials::new(&plan, Arc::clone(&api));
+    let (scope, terminators) = (Scope::Admin(credentials.clone()), Terminators::default());
+    let has_token = plan.token.is_some();
+    tokio::select! {
+        () = serve_scope(Shared { plan, terminators, scope, api }, listener, drain) => {}
+        never = credentials.follow_token(), if has_token => match never {},
+    }
 }
 
 /// Answers on `listener`, as [`serve`] does, whatever is asked by whether the node is ready: 200 or
@@ -212,22 +220,41 @@ async fn handle(
     closes: Instant,
     shared: &Shared,
 ) -> routes::HttpResponse {
-    let Scope::Admin(guard) = &shared.scope else { return routes::readiness(&*shared.api) };
+    let Scope::Admin(credentials) = &shared.scope else { return routes::readiness(&*shared.api) };
     let (head, body) = request.into_parts();
-    let guard = guard.of(time::now(), shared.api.admin_token(), &head.headers);
-    let authorized = match routes::authorize(&head, link, &guard) {
+    let authorized = match credentials.authorize(&head, link) {
         Ok(authorized) => authorized,
-        Err(refused) => return *refused,
+        Err(rejection) => return *rejection,
     };
-    if authorized.is_stream(&head.method) {
-        return routes::stream(authorized, &shared.api, closes).await;
+    if head.method == Method::GET {
+        // Streams and long polls outlast the moment at which they were authorized.
+        let is_stream = authorized.is_stream(&head.method);
+        let mut revoked = Box::pin(credentials.clone().revoked(head, link));
+        let responding = async {
+            match is_stream {
+                true => routes::stream(authorized, &shared.api, closes).await,
+                false => routes::handle(authorized, &[], &*shared.api).await,
+            }
+        };
+        let response = tokio::select! {
+            response = responding => response,
+            rejection = &mut revoked => return *rejection,
+        };
+        return match is_stream {
+            true => response.map(|body| reauthorize::end_at(body, revoked)),
+            false => response,
+        };
     }
     if !authorized.has_body() {
         return routes::handle(authorized, &[], &*shared.api).await;
     }
     let read = Limited::new(body, MAX_BODY).collect();
     match tokio::time::timeout(shared.plan.header_timeout, read).await {
-        Ok(Ok(body)) => routes::handle(authorized, &body.to_bytes(), &*shared.api).await,
+        // The token may have expired while the body was arriving.
+        Ok(Ok(body)) => match credentials.authorize(&head, link) {
+            Ok(authorized) => routes::handle(authorized, &body.to_bytes(), &*shared.api).await,
+            Err(rejection) => *rejection,
+        },
         Ok(Err(_)) => routes::too_large(),
         Err(_) => routes::too_slow(),
     }

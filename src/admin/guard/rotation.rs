@@ -1,0 +1,105 @@
+//! Rotation of the admin token.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use hyper::HeaderMap;
+use parking_lot::Mutex;
+
+use super::Guard;
+
+/// The guard for the configured token, which may change at run time.
+///
+/// The previous token remains valid for a grace period, because its holder may have requested the
+/// reload and still be waiting for the result. Dashboard sessions get no grace period.
+#[derive(Debug)]
+pub struct CurrentGuard {
+    grace: Duration,
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    token: Option<String>,
+    guard: Arc<Guard>,
+    /// When `token` was last known to be the configured one. The grace period starts here, so
+    /// noticing a change late can only shorten it.
+    confirmed: Instant,
+    /// The guard for the previous token, and the end of its grace period.
+    previous: Option<(Arc<Guard>, Instant)>,
+}
+
+impl CurrentGuard {
+    /// Starts with `token`, and [trusts](Guard::trusting) pages from `origins`.
+    pub fn new(token: Option<String>, origins: Vec<String>, grace: Duration, now: Instant) -> Self {
+        let guard = Arc::new(Guard::new(token.as_deref()).trusting(origins));
+        let state = Mutex::new(State { token, guard, confirmed: now, previous: None });
+        CurrentGuard { grace, state }
+    }
+
+    /// Records the token that is configured at `now`; `None` keeps the last one. `configured` is
+    /// called under the lock, so that a concurrent caller cannot restore an older token.
+    pub fn update(&self, now: Instant, configured: impl FnOnce() -> Option<String>) {
+        let mut state = self.state.lock();
+        let token = configured();
+        if token.is_some() && state.token != token {
+            let origins = state.guard.trusted.clone();
+            let guard = Arc::new(Guard::new(token.as_deref()).trusting(origins));
+            let previous = std::mem::replace(&mut state.guard, guard);
+            state.previous = Some((previous, state.confirmed + self.grace));
+            state.token = token;
+        }
+        state.confirmed = now;
+    }
+
+    /// The guard that evaluates a request with these `headers`.
+    pub fn select(&self, now: Instant, headers: &HeaderMap) -> Arc<Guard> {
+        let state = self.state.lock();
+        match &state.previous {
+            Some((previous, expires))
+                if now < *expires
+                    && previous.token.is_some()
+                    && previous.authenticate(headers).is_ok() =>
+            {
+                Arc::clone(previous)
+            }
+            _ => Arc::clone(&state.guard),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hyper::header::AUTHORIZATION;
+
+    use super::*;
+
+    /// Returns a function of the elapsed seconds, the configured token and the presented token.
+    fn listener() -> impl Fn(u64, &str, &str) -> bool {
+        let start = crate::base::time::now();
+        let grace = Duration::from_secs(10);
+        let guard = CurrentGuard::new(Some("one".to_owned()), Vec::new(), grace, start);
+        move |seconds, configured, presented| {
+            let value = format!("Bearer {presented}").parse().unwrap();
+            let headers = HeaderMap::from_iter([(AUTHORIZATION, value)]);
+            let now = start + Duration::from_secs(seconds);
+            guard.update(now, || Some(configured.to_owned()));
+            guard.select(now, &headers).authenticate(&headers).is_ok()
+        }
+    }
+
+    #[test]
+    fn the_previous_token_is_valid_for_the_grace_period_only() {
+        let accepts = listener();
+        assert!(accepts(100, "one", "one") && !accepts(100, "one", "two"));
+        assert!(accepts(101, "two", "two") && !accepts(101, "two", "three"));
+        assert!(accepts(109, "two", "one"));
+        assert!(accepts(110, "two", "two") && !accepts(110, "two", "one"));
+    }
+
+    #[test]
+    fn a_change_that_is_noticed_late_does_not_extend_the_grace_period() {
+        let accepts = listener();
+        assert!(!accepts(18, "two", "one"));
+    }
+}
