@@ -134,17 +134,18 @@ impl FromStr for Endpoint {
         if let Ok(addr) = text.parse::<SocketAddr>() {
             return Ok(addr.into());
         }
-        let (host, port) =
-            text.rsplit_once(':').ok_or_else(|| EndpointError::NoPort(text.to_owned()))?;
+        // The error is printed, and `text` may be a URL with a password.
+        let quoted = || super::redact::redact(text).into_owned();
+        let (host, port) = text.rsplit_once(':').ok_or_else(|| EndpointError::NoPort(quoted()))?;
         if port.is_empty() {
-            return Err(EndpointError::NoPort(text.to_owned()));
+            return Err(EndpointError::NoPort(quoted()));
         }
         if !port.bytes().all(|b| b.is_ascii_digit()) {
-            return Err(EndpointError::BadPort(text.to_owned()));
+            return Err(EndpointError::BadPort(quoted()));
         }
-        let port = port.parse().map_err(|_| EndpointError::BadPort(text.to_owned()))?;
+        let port = port.parse().map_err(|_| EndpointError::BadPort(quoted()))?;
         if !is_dns_name(host) {
-            return Err(EndpointError::BadHost(text.to_owned()));
+            return Err(EndpointError::BadHost(quoted()));
         }
         Ok(Endpoint { host: Host::Name(host.to_ascii_lowercase().into()), port })
     }
@@ -184,6 +185,15 @@ mod tests {
         let shown = |text: &str| ClientAddr(text.parse().unwrap()).to_string();
         assert_eq!(shown("[::ffff:192.0.2.1]:80"), "192.0.2.1:80");
         assert_eq!(shown("[fe80::1%2]:80"), "[fe80::1%2]:80");
+    }
+
+    #[test]
+    fn an_error_does_not_contain_the_password_of_a_url() {
+        for text in ["https://app:opensesame@db", "app:opensesame@db:1", "pg://a:opensesame@db:1/a"]
+        {
+            let error = text.parse::<Endpoint>().unwrap_err().to_string();
+            assert!(error.contains("***@db") && !error.contains("sesame"), "{error}");
+        }
     }
 
     #[test]

@@ -7,11 +7,15 @@ pub mod drain;
 pub mod duration;
 pub mod events;
 pub mod file;
+#[doc(hidden)]
+pub mod file_kind;
 pub mod hex;
 mod histogram;
 pub mod id;
 pub mod identity;
 pub mod ratio;
+#[doc(hidden)]
+pub mod redact;
 mod renamed;
 pub mod secrecy;
 pub mod tasks;

@@ -5,6 +5,7 @@ use std::net::Ipv6Addr;
 use std::str::FromStr;
 
 use crate::base::Endpoint;
+use crate::base::redact::redact;
 
 /// The default URL of a node's admin listener.
 pub const DEFAULT_URL: &str = "http://127.0.0.1:9900";
@@ -30,7 +31,7 @@ impl FromStr for Target {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         // Out of a file it comes with the end of its line.
         let text = text.trim();
-        let fault = || TargetError(text.to_owned());
+        let fault = || TargetError(redact(text).into_owned());
         let (tls, rest) = match text.split_once("://") {
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => (false, rest),
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("https") => (true, rest),
@@ -83,5 +84,7 @@ mod tests {
         for text in ["", "http://", "ftp://node1:9900", "http://node1/api", "a b", "node1:99999"] {
             assert!(text.parse::<Target>().is_err(), "{text}");
         }
+        let error = "http://admin:opensesame@node1".parse::<Target>().unwrap_err();
+        assert!(error.to_string().starts_with("`http://***@node1`"), "{error}");
     }
 }

@@ -104,32 +104,40 @@ impl Hidden {
         }
     }
 
-    /// `text`, where it is a URL or a path without its password, and without those of its parameters
-    /// that may be secrets.
+    /// `text` without the passwords and secret parameters of the URLs and paths in it.
     pub(super) fn in_url(&self, text: &str) -> String {
-        let scheme = text.split_once("://").map_or("", |(scheme, _)| scheme);
-        let is_url = !scheme.is_empty() && scheme.bytes().all(|byte| byte.is_ascii_alphabetic());
-        // A variable may hold the beginning of one.
-        if !is_url && !text.starts_with('/') && !text.contains("${") {
-            return text.to_owned();
-        }
-        let (before, query) = match text.split_once('?') {
-            Some((before, query)) => (before, Some(query)),
-            None => (text, None),
-        };
-        let mut shown = match before.split_once("://") {
-            Some((scheme, rest)) => {
-                let end = rest.find('/').unwrap_or(rest.len());
-                match rest[..end].rsplit_once('@') {
-                    Some((user, host)) => {
-                        format!("{scheme}://{}@{host}{}", self.hide_word(user), &rest[end..])
-                    }
-                    None => before.to_owned(),
-                }
+        let is_delimiter = |c: char| c.is_whitespace() || "<>\"".contains(c);
+        let words = text.split_inclusive(is_delimiter).map(|part| {
+            let (word, delimiter) = part.split_at(part.trim_end_matches(is_delimiter).len());
+            self.in_query(&self.in_userinfo(word)) + delimiter
+        });
+        words.collect()
+    }
+
+    /// Hides the userinfo of each URL in `word`; a query may contain further URLs.
+    fn in_userinfo(&self, word: &str) -> String {
+        let parts = word.split("://").enumerate().map(|(index, part)| {
+            let authority = part.split(['/', '?', '#']).next().unwrap_or_default();
+            // An unescaped delimiter in a password leaves something that is not a port.
+            let is_port = |port: &str| port.parse::<u16>().is_ok() || port.ends_with([']', '}']);
+            let is_cut = authority.rsplit_once(':').is_some_and(|(_, port)| !is_port(port));
+            let end = authority.rfind('@').or_else(|| part.rfind('@').filter(|_| is_cut));
+            match end.filter(|_| index > 0) {
+                Some(end) => self.hide_word(&part[..end]) + &part[end..],
+                None => part.to_owned(),
             }
-            None => before.to_owned(),
+        });
+        parts.collect::<Vec<_>>().join("://")
+    }
+
+    fn in_query(&self, word: &str) -> String {
+        // A variable may hold the beginning of a URL.
+        let is_url = word.contains("://") || word.starts_with('/') || word.contains("${");
+        let Some((before, query)) = word.split_once('?').filter(|_| is_url) else {
+            return word.to_owned();
         };
-        for (count, part) in query.into_iter().flat_map(|query| query.split('&')).enumerate() {
+        let mut shown = before.to_owned();
+        for (count, part) in query.split('&').enumerate() {
             shown.push(if count == 0 { '?' } else { '&' });
             match part.split_once('=') {
                 Some((name, value)) if names_secret(name) || looks_secret(value) => {
@@ -179,6 +187,20 @@ mod tests {
         assert_eq!(hidden.header("X-Stage", "Bearer b"), "(hidden 4)");
         assert_eq!(hidden.sent("PING\\r\\n"), "PING\\r\\n");
         assert_eq!(hidden.sent("AUTH b\\r\\n"), "(hidden 5)");
+    }
+
+    #[test]
+    fn passwords_are_hidden_wherever_a_url_appears_in_a_value() {
+        let hidden = Hidden::new(Named::new(), false);
+        for (text, shown) in [
+            ("<https://a:b@c/>; rel=next", "<https://hidden-1@c/>; rel=next"),
+            ("use s3+tls://a:b@c today", "use s3+tls://hidden-1@c today"),
+            ("/login?next=https://a:b@c/", "/login?next=https://hidden-1@c/"),
+            ("https://a:b/c?d@e/", "https://hidden-2@e/"),
+            ("https://a:8443/@b", "https://a:8443/@b"),
+        ] {
+            assert_eq!(hidden.in_url(text), shown);
+        }
     }
 
     #[test]

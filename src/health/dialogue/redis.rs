@@ -2,12 +2,18 @@
 //! other (RESP, <https://redis.io/docs/latest/develop/reference/protocol-spec/>).
 
 use super::{Dialogue, Finding, Step, shown};
+use crate::base::redact::echoes;
 use crate::health::plan::Password;
 
 /// Longest line that can be an answer to what is asked here.
 const MOST_LINE: usize = 4096;
 
+/// Error codes that are safe to show when the rest of a reply is not.
+const ERROR_CODES: [&str; 7] =
+    ["ERR", "WRONGPASS", "NOPERM", "DENIED", "LOADING", "BUSY", "MASTERDOWN"];
+
 pub(super) struct RedisPing {
+    password: Option<Password>,
     auth: Option<Vec<u8>>,
     /// The answer to AUTH has not come yet.
     authenticating: bool,
@@ -19,7 +25,19 @@ impl RedisPing {
             let words = ["AUTH"].into_iter().chain(user).chain([password.as_str()]);
             command(&words.collect::<Vec<_>>())
         });
-        RedisPing { authenticating: auth.is_some(), auth }
+        RedisPing { password: password.cloned(), authenticating: auth.is_some(), auth }
+    }
+
+    /// A reply as it may appear in logs and in the API. Servers that do not know AUTH quote its
+    /// arguments in their error.
+    fn printable(&self, reply: &[u8]) -> String {
+        let password = self.password.as_ref().map(Password::as_str);
+        if !password.is_some_and(|password| echoes(reply, password.as_bytes())) {
+            return shown(reply);
+        }
+        let code = ERROR_CODES.iter().find(|code| reply.starts_with(code.as_bytes()));
+        let code = code.map(|code| format!("{code} ")).unwrap_or_default();
+        format!("{code}(text withheld: it may contain the password)")
     }
 }
 
@@ -39,23 +57,23 @@ impl Dialogue for RedisPing {
         if std::mem::take(&mut self.authenticating) && (line == b"+OK" || needs_none(line)) {
             return Step::Continue { used: end + 2, send: command(&["PING"]) };
         }
-        Step::End { send: command(&["QUIT"]), finding: judge(line) }
+        Step::End { send: command(&["QUIT"]), finding: judge(line, |text| self.printable(text)) }
     }
 }
 
 /// What the answer to PING means, or that to AUTH when it was refused.
-fn judge(line: &[u8]) -> Finding {
+fn judge(line: &[u8], printable: impl Fn(&[u8]) -> String) -> Finding {
     let Some(error) = line.strip_prefix(b"-") else {
         return match line {
             b"+PONG" => Finding::Up("PONG".to_owned()),
-            _ => Finding::Down(format!("it answered `{}`", shown(line))),
+            _ => Finding::Down(format!("it answered `{}`", printable(line))),
         };
     };
-    let text = shown(error);
-    if text.starts_with("ERR max number of clients") {
+    let text = printable(error);
+    if error.starts_with(b"ERR max number of clients") {
         return Finding::Full(text);
     }
-    match text.starts_with("NOAUTH") {
+    match error.starts_with(b"NOAUTH") {
         true => Finding::Down("it wants a password: write `password` into the check".to_owned()),
         // LOADING, MASTERDOWN, BUSY, WRONGPASS, DENIED: clients would get the same.
         false => Finding::Down(text),
@@ -72,4 +90,26 @@ fn command(words: &[&str]) -> Vec<u8> {
     let mut out = format!("*{}\r\n", words.len());
     words.iter().for_each(|word| out += &format!("${}\r\n{word}\r\n", word.len()));
     out.into_bytes()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reply_that_echoes_the_password_is_withheld() {
+        let failure = |reply: &str| {
+            let mut check = RedisPing::new(None, Some(&Password::new("open\nsesame")));
+            match check.read(format!("{reply}\r\n").as_bytes()) {
+                Step::End { finding: Finding::Down(text), .. } => text,
+                other => panic!("{other:?}"),
+            }
+        };
+        for echo in ["open sesame", "open\\nsesame", "OPEN", "open ses"] {
+            let text = failure(&format!("-ERR unknown command 'AUTH' with '{echo}'"));
+            assert_eq!(text, "ERR (text withheld: it may contain the password)");
+            assert!(!failure(&format!("+{echo}")).contains(echo));
+        }
+        assert_eq!(failure("-WRONGPASS invalid pair"), "WRONGPASS invalid pair");
+    }
 }

@@ -23,7 +23,7 @@ impl HttpProbe<'_> {
             .header(header::USER_AGENT, concat!("tidegate/", env!("CARGO_PKG_VERSION"), " check"))
             .header(header::ACCEPT, "*/*")
             .body(())
-            .map_err(|error| format!("cannot ask `{}` for `{}`: {error}", self.host, self.path))?;
+            .map_err(|error| format!("invalid `host` or `path` in the health check: {error}"))?;
         let (sender, connection) = Builder::new()
             .enable_push(false)
             .max_header_list_size(MAX_HEAD as u32)
@@ -55,7 +55,13 @@ impl HttpProbe<'_> {
 }
 
 fn in_words(error: ::h2::Error) -> String {
-    format!("http/2: {error}")
+    match error.reason() {
+        // The debug data of a GOAWAY frame may echo the request, whose query may contain a token.
+        Some(reason) if error.is_go_away() && error.is_remote() => {
+            format!("http/2: GOAWAY received: {reason}")
+        }
+        _ => format!("http/2: {error}"),
+    }
 }
 
 /// The body of an answer.
