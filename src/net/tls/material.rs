@@ -14,8 +14,10 @@ use super::expiry::{Expiring, ExpiringKind};
 use super::provider;
 use super::staple::{self, OcspStatus, OcspVerdict};
 use crate::base::file;
+use crate::base::file_kind::FileKind;
 
 mod pem;
+mod wrong_file;
 
 /// Most bytes of a file: more than any file of certificates that makes sense.
 const LARGEST: u64 = 4 << 20;
@@ -84,9 +86,16 @@ impl MaterialError {
 }
 
 impl CertificateFiles {
-    /// Whether the file of a certificate holds a key as well, so that none need be named.
+    /// Whether the file of a certificate holds a key as well, so that none need be named. This
+    /// includes containers such as PKCS#12, for which [`Certificate::read`] explains the conversion.
     pub fn has_key(cert: &Path) -> bool {
-        read(FileRole::Cert, cert).is_ok_and(|bytes| pem::has_key(&bytes))
+        read(FileRole::Cert, cert).is_ok_and(|bytes| {
+            let is_container = matches!(
+                FileKind::of(&bytes),
+                Some(FileKind::Pkcs12 | FileKind::JavaKeystore | FileKind::Base64Pem)
+            );
+            is_container || pem::has_key(&bytes)
+        })
     }
 
     /// Each of them.
@@ -265,7 +274,19 @@ pub(super) fn all<T: From<Vec<u8>>>(
 }
 
 fn items(which: FileRole, path: &Path, bytes: &[u8]) -> Result<Vec<Vec<u8>>, MaterialError> {
-    pem::read(bytes, which).map_err(|fault| {
+    let found = pem::read(bytes, which);
+    let kind = match &found {
+        // A DER file counts as one item, whatever it contains.
+        Ok(items) if !items.is_empty() => FileKind::of_binary(bytes),
+        Ok(_) => FileKind::of(&pem::text(bytes)),
+        // Any other PEM error is more precise than a guess at the content.
+        Err(_) => FileKind::of(&pem::text(bytes))
+            .filter(|kind| matches!(kind, FileKind::EscapedPem | FileKind::Pkcs12)),
+    };
+    if let Some(error) = kind.and_then(|kind| wrong_file::error(which, path, kind)) {
+        return Err(error);
+    }
+    found.map_err(|fault| {
         MaterialError::new(which, format!("{} {}", path.display(), fault.what), fault.remedy)
     })
 }

@@ -49,17 +49,20 @@ fn is_der(bytes: &[u8]) -> bool {
     matches!(bytes, [0x30, length, ..] if !length.is_ascii()) || AnyRef::from_der(bytes).is_ok()
 }
 
-/// Without the encoding, where a byte order mark tells it. Any other mark stands between blocks, and
-/// is nobody's business.
-fn text(bytes: &[u8]) -> Cow<'_, [u8]> {
-    let unit: fn([u8; 2]) -> u16 = match bytes {
-        [0xff, 0xfe, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] => u16::from_be_bytes,
+/// The content as UTF-8 without any byte-order marks. UTF-16 is recognized by its leading mark.
+pub(super) fn text(bytes: &[u8]) -> Cow<'_, [u8]> {
+    const BOM: &str = "\u{feff}";
+    let utf16 = |unit: fn([u8; 2]) -> u16| {
+        let units = bytes.as_chunks().0.iter().map(|pair| unit(*pair));
+        char::decode_utf16(units).map(|char| char.unwrap_or('\u{fffd}')).collect::<String>()
+    };
+    let text = match bytes {
+        [0xff, 0xfe, ..] => utf16(u16::from_le_bytes),
+        [0xfe, 0xff, ..] => utf16(u16::from_be_bytes),
+        _ if find(bytes, BOM.as_bytes()).is_some() => String::from_utf8_lossy(bytes).into_owned(),
         _ => return bytes.into(),
     };
-    let units = bytes.as_chunks().0.iter().map(|pair| unit(*pair));
-    let text: String = char::decode_utf16(units).map(|char| char.unwrap_or('\u{fffd}')).collect();
-    text.into_bytes().into()
+    text.replace(BOM, "").into_bytes().into()
 }
 
 struct Block<'a> {
