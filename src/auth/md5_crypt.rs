@@ -3,7 +3,8 @@
 
 use md5::{Digest as _, Md5};
 
-const ALPHABET: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
+pub(super) const ALPHABET: &[u8; 64] =
+    b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
 /// The last part of the hash. `magic` is `$apr1$` or `$1$`; of `salt` count 8 bytes.
 pub fn md5_crypt(password: &[u8], salt: &[u8], magic: &str) -> [u8; 22] {

@@ -10,6 +10,7 @@ pub mod credentials;
 pub mod known;
 pub mod md5_crypt;
 pub mod password_hash;
+mod sha_crypt;
 pub mod users;
 
 pub use credentials::Credentials;

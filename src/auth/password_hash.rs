@@ -2,7 +2,7 @@
 //!
 //! | begins with | is | written by |
 //! | --- | --- | --- |
-//! | `$2y$`, `$2b$`, `$2a$` | bcrypt | `htpasswd -B` |
+//! | `$2y$`, `$2b$`, `$2a$`, `$2x$` | bcrypt | `htpasswd -B` |
 //! | `$argon2id$`, `$argon2i$`, `$argon2d$` | Argon2 | `argon2 … -e` |
 //! | `$5$`, `$6$` | SHA-crypt | `htpasswd -2`, `-5`, `mkpasswd` |
 //! | `$apr1$`, `$1$` | a thousand rounds of MD5 | `htpasswd`, `openssl passwd` |
@@ -17,9 +17,9 @@ use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use base64ct::{Base64, Encoding as _};
 use bcrypt::HashParts;
-use sha_crypt::ShaCrypt;
 
 use super::md5_crypt::md5_crypt;
+use super::sha_crypt::ShaCrypt;
 
 /// About four seconds of a core.
 const MOST_BCRYPT_COST: u32 = 16;
@@ -29,6 +29,17 @@ const MOST_ARGON2_MEMORY: u32 = 1 << 20;
 const MOST_ARGON2_PASSES: u32 = 16;
 /// A few seconds of a core.
 const MOST_SHA_ROUNDS: u32 = 5_000_000;
+
+/// Prefixes and names of schemes that crypt(3) or nginx implements and tidegate does not.
+const UNSUPPORTED: &[(&str, &str)] = &[
+    ("$y$", "yescrypt"),
+    ("$gy$", "gost-yescrypt"),
+    ("$7$", "scrypt"),
+    ("$sha1$", "sha1crypt"),
+    ("$md5", "SunMD5"),
+    ("$3$", "NT"),
+    ("{SSHA}", "salted SHA-1"),
+];
 
 /// The hash of a password.
 #[derive(Clone, PartialEq, Eq)]
@@ -49,18 +60,42 @@ enum Kind {
 /// Why a text is no hash that can be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HashFault {
-    /// Of the oldest `crypt`.
-    #[error("the hash is of the old crypt(3), for which a password ends after 8 characters")]
+    /// Traditional DES crypt.
+    #[error("DES crypt hashes are not accepted, because they ignore all but 8 characters")]
     DesCrypt,
-    /// It begins like one that is known.
-    #[error("the hash is damaged")]
+    /// The prefix is known, but the rest is malformed.
+    #[error("the password hash is truncated or malformed")]
     Damaged,
-    /// One login would hold a core, or the memory, for too long.
-    #[error("to check the hash once takes many seconds, or more than 1 GiB")]
+    /// One login would use too much CPU time or memory.
+    #[error("verifying the password hash would take many seconds or more than 1 GiB")]
     TooSlow,
-    /// Neither of these.
-    #[error("there is no hash that is known, perhaps the password itself")]
+    /// Copied from a Docker Compose file, where `$` is escaped as `$$`.
+    #[error("every `$` in the password hash is doubled, as in a Docker Compose label")]
+    DoubledDollars,
+    /// The hash is enclosed in quotes, or the whole line is.
+    #[error("the password hash has quotes around it or after it")]
+    Quoted,
+    /// A known scheme that is not implemented.
+    #[error("{0} hashes are not supported")]
+    Unsupported(&'static str),
+    /// Anything else.
+    #[error("unsupported password hash (plaintext is not accepted)")]
     Unknown,
+}
+
+impl HashFault {
+    /// How to fix it.
+    pub fn hint(self) -> &'static str {
+        match self {
+            HashFault::TooSlow => "regenerate it with a lower cost, such as `htpasswd -B -C 10`",
+            HashFault::DoubledDollars => "replace each `$$` with `$`",
+            HashFault::Quoted => "remove the quotes",
+            HashFault::Damaged => {
+                "regenerate it with `htpasswd -B`; shells and Docker Compose remove an unquoted `$name`"
+            }
+            _ => "regenerate it with `htpasswd -B`",
+        }
+    }
 }
 
 impl PasswordHash {
@@ -70,6 +105,7 @@ impl PasswordHash {
     /// [`HashFault`].
     pub fn parse(text: &str) -> Result<Self, HashFault> {
         let kind = Kind::of(text)?;
+        let text = &*if kind == Kind::Bcrypt { canonical_bcrypt(text) } else { text.to_owned() };
         let (sound, bearable) = match kind {
             Kind::Bcrypt => {
                 let cost = text.parse::<HashParts>().ok().map(|parts| parts.get_cost());
@@ -85,16 +121,11 @@ impl PasswordHash {
                 (params.is_some(), bearable)
             }
             Kind::ShaCrypt => {
-                let rounds = text.split('$').nth(2).and_then(|part| part.strip_prefix("rounds="));
-                let rounds = rounds.map_or(Ok(5000), str::parse::<u32>);
-                let length = text.rsplit('$').next().map(str::len);
-                let whole = length == Some(if text.starts_with("$5") { 43 } else { 86 });
-                // A wrong password is the answer for one that can be read, and an error otherwise.
-                let sound = whole && rounds.as_ref().is_ok_and(|rounds| *rounds >= 1000);
-                (sound, rounds.is_ok_and(|rounds| rounds <= MOST_SHA_ROUNDS))
+                let rounds = ShaCrypt::parse(text).map(|hash| hash.rounds);
+                (rounds.is_some(), rounds <= Some(MOST_SHA_ROUNDS))
             }
             Kind::Md5Crypt(magic) => {
-                let parts = text[magic.len()..].split_once('$');
+                let parts = text[magic.len()..].rsplit_once('$');
                 let fine = |(salt, hash): (&str, &str)| salt.len() <= 8 && hash.len() == 22;
                 (parts.is_some_and(fine), true)
             }
@@ -112,9 +143,9 @@ impl PasswordHash {
         match self.kind {
             Kind::Bcrypt => bcrypt::verify(password, &self.text).unwrap_or(false),
             Kind::Argon2 => Argon2::default().verify_password(password, &*self.text).is_ok(),
-            Kind::ShaCrypt => ShaCrypt::default().verify_password(password, &*self.text).is_ok(),
+            Kind::ShaCrypt => ShaCrypt::parse(&self.text).is_some_and(|hash| hash.verify(password)),
             Kind::Md5Crypt(magic) => {
-                let parts = self.text[magic.len()..].split_once('$');
+                let parts = self.text[magic.len()..].rsplit_once('$');
                 parts.is_some_and(|(salt, hash)| {
                     let made = md5_crypt(password, salt.as_bytes(), magic);
                     verify_slices_are_equal(&made, hash.as_bytes()).is_ok()
@@ -147,7 +178,13 @@ impl fmt::Debug for PasswordHash {
 impl Kind {
     fn of(text: &str) -> Result<Self, HashFault> {
         let begins = |with: &[&str]| with.iter().any(|start| text.starts_with(start));
-        if begins(&["$2y$", "$2b$", "$2a$"]) {
+        if begins(&["$$2", "$$apr1$$", "$$argon2", "$$1$$", "$$5$$", "$$6$$"]) {
+            Err(HashFault::DoubledDollars)
+        } else if text.contains(['$', '{']) && text.trim_end_matches(',').ends_with(['"', '\'']) {
+            Err(HashFault::Quoted)
+        } else if let Some((_, name)) = UNSUPPORTED.iter().find(|(prefix, _)| begins(&[prefix])) {
+            Err(HashFault::Unsupported(name))
+        } else if begins(&["$2y$", "$2b$", "$2a$", "$2x$"]) {
             Ok(Kind::Bcrypt)
         } else if begins(&["$argon2id$", "$argon2i$", "$argon2d$"]) {
             Ok(Kind::Argon2)
@@ -167,6 +204,18 @@ impl Kind {
             Err(HashFault::Unknown)
         }
     }
+}
+
+/// Clears the four unused bits in the last character of the salt. crypt(3) ignores them, whereas
+/// the library requires them to be zero.
+fn canonical_bcrypt(text: &str) -> String {
+    const ALPHABET: &str = "./ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789";
+    const LAST_OF_SALT: std::ops::Range<usize> = 28..29;
+    let mut canonical = text.to_owned();
+    if let Some(value) = text.get(LAST_OF_SALT).and_then(|last| ALPHABET.find(last)) {
+        canonical.replace_range(LAST_OF_SALT, &ALPHABET[value & 0x30..][..1]);
+    }
+    canonical
 }
 
 fn sha1_of(text: &str) -> Option<Vec<u8>> {
@@ -201,6 +250,30 @@ mod tests {
         }
     }
 
+    /// Generated by libxcrypt 4.4, except where noted.
+    #[test]
+    fn any_salt_is_accepted() {
+        for text in [
+            "$1$$ysVNzQc4CTMkp5daOdZ.3/",
+            "$1$a_b@#$W/RyHEgDjqdU5GS8HQ2my0",
+            "$5$$o1w7HPzHt8gHmL5zUzDkRqt6Az.BjDfkvuDNNLWnXx5",
+            "$5$a_b#c,d%$K9bR6bbCyvFqyhRIzahSOA4RnTNNasxKOgW/2hiwL8A",
+            "$5$rounds=1000$rounds=2000$Gle0B5qnYHXpW.SlrflZOZPMaUonZLPkE0yjFJ7MJX3",
+            "$6$a_b=c@d~$WypqpWu7Ab0hRlJ.26GJTvruYXjRlUxVLBCH01epi4trBuM/kR6cKDOXTzBq1w7kj.3DPWCS6TjMgbDfxtcKo.",
+            "$6$rounds=1000$$ItXvd09GbF48UthMn1jgF27i.UiFK6lQrMQFgQ..At.nPPv1mKG8frk6rDmddXVUHVAV.2.X7lBqxtKoTwrXx0",
+            "$2x$04$abcdefghijklmnopqrstuu2r9OfJnfCsdneAXAGHnS4UpFFP8WIrW",
+            // With the salt as it was passed to crypt(3).
+            "$2y$04$abcdefghijklmnopqrstuv2r9OfJnfCsdneAXAGHnS4UpFFP8WIrW",
+            // Generated by `openssl passwd`.
+            "$5$ä!*\\;$8fi8Mo/v1BstpzlA5SsQvSM6BKnJa5tpHsZGltXSbjA",
+            "$apr1$a$b$xDGSQ1za.QyW8rw2bpgLP0",
+            "$apr1$ä b!$O0pVV37hmOU0bRWLOs.R3/",
+        ] {
+            let hash = PasswordHash::parse(text).unwrap_or_else(|error| panic!("{text}: {error}"));
+            assert!(hash.is_of(b"secret") && !hash.is_of(b"Secret"), "{text}");
+        }
+    }
+
     #[test]
     fn long_and_empty_passwords_have_their_hash_as_well() {
         for (password, text) in [
@@ -221,7 +294,11 @@ mod tests {
             ("secret", HashFault::Unknown),
             ("", HashFault::Unknown),
             ("rqXexS6ZhobKA", HashFault::DesCrypt),
-            ("{SSHA}5en6G6MezRroT3XKqkdPOmY/BfQ=", HashFault::Unknown),
+            ("{SSHA}5en6G6MezRroT3XKqkdPOmY/BfQ=", HashFault::Unsupported("salted SHA-1")),
+            ("$y$j9T$abcdefgh$IUWJt2doU4Kf6E", HashFault::Unsupported("yescrypt")),
+            (&bcrypt.replace('$', "$$"), HashFault::DoubledDollars),
+            (&OF_SECRET[1].replace('$', "$$"), HashFault::DoubledDollars),
+            (&format!("'{bcrypt}'"), HashFault::Quoted),
             ("{SHA}5en6G6MezRro", HashFault::Damaged),
             ("$apr1$lZL6V/ci$eIMz/iKDkbtys/uU7LEK", HashFault::Damaged),
             ("$6$salt$short", HashFault::Damaged),

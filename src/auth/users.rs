@@ -1,10 +1,15 @@
 //! Files of users, as `htpasswd` and others write them: `name:hash`, one a line.
 
+use std::collections::HashMap;
 use std::fmt;
 
-use super::password_hash::{HashFault, PasswordHash};
+use base64ct::{Base64, Encoding as _};
 
-/// Users with the hashes of their passwords; at least one.
+use super::password_hash::PasswordHash;
+
+const BOM: char = '\u{feff}';
+
+/// Users with the hashes of their passwords.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Users {
     /// Sorted by name.
@@ -17,7 +22,7 @@ pub struct Users {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: {what}")]
 pub struct UserFault {
-    /// The line; 0: the whole file.
+    /// The line.
     pub line: u64,
     /// The cause.
     pub what: String,
@@ -26,56 +31,60 @@ pub struct UserFault {
 }
 
 impl Users {
-    /// Reads the text of a file. Empty lines, and those that begin with `#`, say nothing; what follows
-    /// a second colon is a note, as Apache and nginx have it.
+    /// Parses an htpasswd file. Empty lines and `#` comments are ignored, and so is any text after a
+    /// second colon. A hash that starts with `!` or `*` locks the user, as in `/etc/shadow`.
     ///
     /// # Errors
-    /// Every line that names no user.
+    /// Every invalid line.
     pub fn parse(text: &str) -> Result<Users, Vec<UserFault>> {
-        let (mut users, mut faults) = (Vec::new(), Vec::new());
-        let (mut weak, mut weak_ones) = (None, 0);
-        for (line, text) in (1..).zip(text.lines()) {
-            let text = text.trim();
-            if text.is_empty() || text.starts_with('#') {
-                continue;
-            }
-            let mut fault = |what: String, remedy: String| {
-                faults.push(UserFault { line, what, remedy });
-            };
-            let Some((name, rest)) = text.split_once(':').filter(|(name, _)| !name.is_empty())
-            else {
-                fault("it is no `name:hash`".into(), "write it by `htpasswd -B`".into());
-                continue;
-            };
-            let hash = rest.split(':').next().unwrap_or_default();
-            match PasswordHash::parse(hash) {
-                Ok(hash) => {
+        let (mut users, mut errors) = (Vec::new(), Vec::new());
+        let (mut first_weak, mut weak_count) = (None, 0);
+        for (line, text) in entries(text) {
+            match parse_entry(&text) {
+                Ok((_, None)) => {}
+                Ok((name, Some(hash))) => {
                     if hash.is_weak() {
-                        weak.get_or_insert(line);
-                        weak_ones += 1;
+                        first_weak.get_or_insert(line);
+                        weak_count += 1;
                     }
                     users.push((name.into(), line, hash));
                 }
-                Err(HashFault::TooSlow) => {
-                    let remedy = "hash it anew with less: `htpasswd -B -C 10` takes 50 ms";
-                    fault(HashFault::TooSlow.to_string(), remedy.into());
-                }
-                Err(why) => fault(why.to_string(), "set the password anew by `htpasswd -B`".into()),
+                Err((what, hint)) => errors.push(UserFault { line, what, remedy: hint.into() }),
             }
         }
         users.sort_by(|(a, ..): &(Box<str>, u64, _), (b, ..)| a.cmp(b));
         for pair in users.windows(2).filter(|pair| pair[0].0 == pair[1].0) {
-            let what = format!("the user is in line {} as well", pair[0].1);
-            faults.push(UserFault { line: pair[1].1, what, remedy: "keep one of them".into() });
+            let what = format!("the user is already defined on line {}", pair[0].1);
+            errors.push(UserFault { line: pair[1].1, what, remedy: "keep one of them".into() });
         }
-        if users.is_empty() && faults.is_empty() {
-            let remedy = "add one: `htpasswd -B FILE NAME`".into();
-            faults.push(UserFault { line: 0, what: "it names no user".into(), remedy });
-        }
-        faults.sort_by_key(|fault| fault.line);
+        errors.sort_by_key(|error| error.line);
         let users = users.into_iter().map(|(name, _, hash)| (name, hash)).collect();
-        let weak = weak.map(|line| (line, weak_ones));
-        if faults.is_empty() { Ok(Users { users, weak }) } else { Err(faults) }
+        let weak = first_weak.map(|line| (line, weak_count));
+        if errors.is_empty() { Ok(Users { users, weak }) } else { Err(errors) }
+    }
+
+    /// Applies the revocations in `text`, a new version of the file that has invalid lines.
+    ///
+    /// Users that were removed, locked or given another hash are dropped, and none are added. A user
+    /// whose own line is invalid stays. Text without any valid line revokes nothing, because it is
+    /// probably not an htpasswd file.
+    #[must_use]
+    pub fn without_revoked(&self, text: &str) -> Users {
+        let mut unchanged: HashMap<String, bool> = HashMap::new();
+        let mut has_valid_line = false;
+        for (_, text) in entries(text) {
+            let Some((name, _)) = text.split_once(':') else { continue };
+            let keep = unchanged.entry(name.to_owned()).or_insert(true);
+            if let Ok((_, hash)) = parse_entry(&text) {
+                has_valid_line = true;
+                *keep &= hash.as_ref() == self.get(name);
+            }
+        }
+        let mut remaining = self.clone();
+        if has_valid_line {
+            remaining.users.retain(|(name, _)| unchanged.get(&**name) == Some(&true));
+        }
+        remaining
     }
 
     /// The hash of the password of `name`.
@@ -85,9 +94,9 @@ impl Users {
     }
 
     /// The hash to check against for a name that is none, so that the answer takes as long as for one
-    /// that is; the same for the same `number`.
-    pub fn decoy(&self, number: usize) -> &PasswordHash {
-        &self.users[number % self.users.len()].1
+    /// that is; the same for the same `number`. `None` if there are no users.
+    pub fn decoy(&self, number: usize) -> Option<&PasswordHash> {
+        Some(&self.users[number.checked_rem(self.users.len())?].1)
     }
 
     /// How many users there are.
@@ -105,6 +114,66 @@ impl fmt::Debug for Users {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Users").field("count", &self.count()).finish_non_exhaustive()
     }
+}
+
+/// The entries of a file with their line numbers, without comments and byte-order marks.
+fn entries(text: &str) -> impl Iterator<Item = (u64, String)> {
+    let line_end = if text.contains('\n') { '\n' } else { '\r' };
+    (1..).zip(text.split(line_end)).flat_map(|(number, line)| {
+        // Concatenating files leaves a mark at the start of each. If a file lacks its final newline,
+        // that mark is all that separates two entries.
+        let is_entry = |part: &str| part.split_once(':').is_some_and(|(_, hash)| !hash.is_empty());
+        let parts: Vec<_> =
+            line.split(BOM).map(str::trim).filter(|part| !part.is_empty()).collect();
+        let entries = match parts.iter().all(|part| is_entry(part) || part.starts_with('#')) {
+            true => parts.into_iter().map(str::to_owned).collect(),
+            false => vec![line.replace(BOM, "").trim().to_owned()],
+        };
+        let entries = entries.into_iter().take_while(|entry| !entry.starts_with('#'));
+        entries.map(move |entry| (number, entry))
+    })
+}
+
+/// Returns the name and the hash (`None` if the user is locked), or the error and a hint.
+fn parse_entry(entry: &str) -> Result<(&str, Option<PasswordHash>), (String, &'static str)> {
+    let Some((name, rest)) = entry.split_once(':').filter(|(name, _)| !name.is_empty()) else {
+        return Err(match is_base64_entry(entry) {
+            true => (
+                "the line is base64-encoded, as in the `data` of a Kubernetes Secret".to_owned(),
+                "decode the file with `base64 -d`",
+            ),
+            false => ("expected `name:hash`".to_owned(), "add users with `htpasswd -B`"),
+        });
+    };
+    let (hash, comment) = rest.split_once(':').unwrap_or((rest, ""));
+    if is_lock(hash) {
+        return Ok((name, None));
+    }
+    let hash = PasswordHash::parse(hash).map_err(|error| {
+        if comment.len() == 32 && comment.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            let what = "this is an htdigest line, and digest authentication is not supported";
+            return (what.to_owned(), "add users with `htpasswd -B`");
+        }
+        if is_base64_entry(hash.trim()) {
+            let what = "the value is base64-encoded, as in the `data` of a Kubernetes Secret";
+            return (what.to_owned(), "decode the value with `base64 -d`, and use only that");
+        }
+        (error.to_string(), error.hint())
+    })?;
+    Ok((name, Some(hash)))
+}
+
+/// Whether `hash` is a lock marker, alone or in front of a hash. A plaintext password that happens
+/// to start with one is still an error.
+fn is_lock(hash: &str) -> bool {
+    let rest = hash.trim_start_matches(['!', '*']);
+    rest.len() < hash.len() && (rest.is_empty() || rest.starts_with(['$', '{']))
+}
+
+/// Whether `text` is the base64 encoding of `name:hash`.
+fn is_base64_entry(text: &str) -> bool {
+    let has_hash = |bytes: Vec<u8>| bytes.windows(2).any(|pair| pair == b":$" || pair == b":{");
+    Base64::decode_vec(text).is_ok_and(has_hash)
 }
 
 #[cfg(test)]
@@ -138,8 +207,52 @@ mod tests {
         assert_eq!(faults.iter().map(|fault| fault.line).collect::<Vec<_>>(), [2, 3, 4, 5, 6, 7]);
         assert!(told[3].contains("8 characters") && told[4].contains("line 1"), "{told:?}");
         assert!(!told.concat().contains("secret"), "{told:?}");
-        for text in ["", "\n# nobody\n"] {
-            assert_eq!(Users::parse(text).unwrap_err()[0].line, 0);
+    }
+
+    #[test]
+    fn a_file_may_have_no_active_user() {
+        for text in ["", "\n# nobody\n", &format!("a:!{SHA}\nb:*\nc:!!\n")] {
+            let users = Users::parse(text).unwrap();
+            assert_eq!((users.count(), users.decoy(7)), (0, None), "{text}");
         }
+        assert!(Users::parse("a:!plaintext").is_err());
+    }
+
+    #[test]
+    fn byte_order_marks_are_ignored_anywhere() {
+        for text in [
+            format!("a:{SHA}\n{BOM}b:{SHA}\n{BOM}\n{BOM}# comment\n"),
+            format!("a:{SHA}{BOM}b:{SHA}{BOM}# comment"),
+            format!("# comment\ra:{SHA}\r{BOM}b:{SHA}\r"),
+            format!("a{BOM}:{SHA}{BOM}\nb:{BOM}{SHA}\n#{BOM}c:{SHA}"),
+        ] {
+            let users = Users::parse(&text).unwrap();
+            assert!(users.count() == 2 && users.get("a").and(users.get("b")).is_some(), "{text}");
+        }
+    }
+
+    #[test]
+    fn errors_name_the_cause() {
+        let encoded = Base64::encode_string(format!("alice:{SHA}\n").as_bytes());
+        for (text, cause) in [
+            (&*encoded, "Kubernetes Secret"),
+            (&format!("  auth: {encoded}"), "Kubernetes Secret"),
+            ("alice:$$apr1$$TPJZfxPy$$raeEsv2c1I3enWVb36w9S0", "Docker Compose"),
+            ("alice:staff:0123456789abcdef0123456789abcdef", "htdigest"),
+            (&format!("\"alice:{SHA}\""), "quotes"),
+        ] {
+            let error = &Users::parse(text).unwrap_err()[0];
+            assert!(error.what.contains(cause), "{text}: {error}");
+        }
+    }
+
+    #[test]
+    fn an_invalid_file_revokes_users_but_adds_none() {
+        let users =
+            Users::parse(&["a", "b", "c", "d", "e"].map(|n| format!("{n}:{SHA}\n")).concat());
+        let (users, changed) = (users.unwrap(), SHA.replace("5en6", "6en6"));
+        let left = users.without_revoked(&format!("a:{SHA}\nb:typo\nc:{changed}\nd:!\nf:{SHA}"));
+        assert_eq!(left.users.iter().map(|(name, _)| &**name).collect::<Vec<_>>(), ["a", "b"]);
+        assert_eq!(users.without_revoked("<html>\nerror: 404"), users);
     }
 }

@@ -28,8 +28,7 @@ pub(super) fn read(path: &Path) -> Result<UserFile, Vec<Problem>> {
     })?;
     let users = Users::parse(&text).map_err(|faults| {
         let told = faults.iter().take(MOST_TOLD).map(|fault| {
-            let line = if fault.line == 0 { String::new() } else { format!(":{}", fault.line) };
-            let what = format!("{}{line}: {}", path.display(), fault.what);
+            let what = format!("{}:{}: {}", path.display(), fault.line, fault.what);
             Problem::new(what, fault.remedy.clone())
         });
         let mut told: Vec<_> = told.collect();

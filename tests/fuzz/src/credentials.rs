@@ -1,6 +1,9 @@
-//! Names and passwords: what a client sends, and the lines of a file of users.
+//! Names and passwords: what a client sends, and the lines of a file of users. Also the
+//! detection of key and certificate formats, and of passwords in URLs.
 
 use tidegate::auth::{Credentials, Users};
+use tidegate::base::file_kind::FileKind;
+use tidegate::base::redact::{MASK, redact};
 
 /// Takes the value of an `Authorization` field, or a file.
 pub fn take(bytes: &[u8]) {
@@ -10,14 +13,18 @@ pub fn take(bytes: &[u8]) {
         );
         assert!(read.password().len() < bytes.len());
     }
+    let _ = FileKind::of(bytes);
     let Ok(text) = std::str::from_utf8(bytes) else { return };
+    let masked = redact(text);
+    assert!(masked == text || masked.contains(MASK));
     match Users::parse(text) {
         Ok(users) => {
-            assert!(users.count() > 0 && users.get("").is_none());
-            let _ = users.decoy(usize::MAX);
+            assert!(users.get("").is_none());
+            assert_eq!(users.decoy(usize::MAX).is_some(), users.count() > 0);
+            assert!(users.without_revoked(text).count() <= users.count());
         }
         Err(faults) => {
-            let lines = text.lines().count() as u64;
+            let lines = text.split(['\n', '\r']).count() as u64;
             assert!(!faults.is_empty() && faults.iter().all(|fault| fault.line <= lines));
         }
     }

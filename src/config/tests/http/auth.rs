@@ -70,8 +70,7 @@ fn nothing_that_is_wrong_with_it_leaves_a_door_open() {
         ("auth.basic", "no client is asked", "auth: { basic: }"),
         ("auth.forward", "no client is asked", "auth: { forward: ~ }"),
         ("auth.basic", "nowhere cannot be read", "auth: { basic: nowhere }"),
-        ("auth.basic", "broken:1: there is no hash", "auth: { basic: broken }"),
-        ("auth.basic", "nobody: it names no user", "auth: { basic: nobody }"),
+        ("auth.basic", "broken:1: unsupported password hash", "auth: { basic: broken }"),
         ("auth.forward", "`basic` says already", "auth: { basic: users, forward: \"http://a/\" }"),
         ("auth.forward", "is no URL", "auth: { forward: \"a:80/verify\" }"),
         ("auth.forward", "a loop", "auth: { forward: \"http://127.0.0.1:8080/\" }"),
@@ -131,4 +130,11 @@ fn users_are_read_again_and_weak_hashes_are_pointed_out() {
     assert!(users(&own) && Arc::ptr_eq(&own, &inherited), "one for all, as before");
     fs::write(dir.path().join("weak"), "carol\n").unwrap();
     assert!(plan.reload_material().unwrap_err()[0].what.contains("weak:1: "));
+}
+
+#[test]
+fn a_file_without_users_is_valid_with_a_warning() {
+    let text = http_rule("backends: [\"b:1\"]\nauth: { basic: nobody }");
+    let warnings = read_http(&text, dir().path()).unwrap().warnings;
+    assert!(warnings[0].what.contains("every login is rejected"), "{warnings:?}");
 }

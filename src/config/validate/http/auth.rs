@@ -177,6 +177,11 @@ impl Diagnostics<'_> {
         };
         match read {
             Ok(read) => {
+                if read.users.count() == 0 && self.warned.insert(read.path.clone()) {
+                    let path = read.path.display();
+                    let what = format!("{path} has no active user, so every login is rejected");
+                    self.warn(field, what, "add a user with `htpasswd -B FILE NAME`");
+                }
                 if let Some((line, count)) = read.users.weak()
                     && self.warned.insert(read.path.clone())
                 {

@@ -87,6 +87,9 @@ impl BasicAuth {
         credentials: &Credentials,
         client: IpAddr,
     ) -> Judgement {
+        if self.file.users.count() == 0 {
+            return Judgement::Wrong;
+        }
         let Some(judgement) = self.enqueue(credentials, client) else { return Judgement::Busy };
         timeout(PATIENCE, judgement).await.ok().and_then(Result::ok).unwrap_or(Judgement::Busy)
     }
@@ -97,7 +100,7 @@ impl BasicAuth {
         client: IpAddr,
     ) -> Option<oneshot::Receiver<Judgement>> {
         let (tell, told) = oneshot::channel();
-        let (hash, _) = self.hash(credentials);
+        let (hash, _) = self.hash(credentials)?;
         let tag = self.shared.key.tag(credentials, hash);
         let mut memory = self.shared.memory.lock();
         match memory.pending.entry(tag) {
@@ -117,11 +120,11 @@ impl BasicAuth {
 
     /// What to check against, and whether there is such a user. For an unknown name it is somebody's
     /// hash, or the time would tell.
-    fn hash(&self, credentials: &Credentials) -> (&PasswordHash, bool) {
+    fn hash(&self, credentials: &Credentials) -> Option<(&PasswordHash, bool)> {
         let users = &self.file.users;
         match users.get(credentials.user()) {
-            Some(hash) => (hash, true),
-            None => (users.decoy(self.shared.key.number(credentials.user())), false),
+            Some(hash) => Some((hash, true)),
+            None => Some((users.decoy(self.shared.key.number(credentials.user()))?, false)),
         }
     }
 
@@ -136,8 +139,8 @@ impl BasicAuth {
             }
         }
         let _forget = Forget { memory: &self.shared.memory, tag };
-        let (hash, exists) = self.hash(credentials);
-        let good = hash.is_of(credentials.password()) && exists;
+        let hash = self.hash(credentials);
+        let good = hash.is_some_and(|(hash, exists)| hash.is_of(credentials.password()) && exists);
         let mut memory = self.shared.memory.lock();
         if good {
             memory.known.insert(tag, time::now());
