@@ -1,6 +1,7 @@
 //! Text as people save it in files (UTF-8, with or without its mark, or UTF-16 with it), and text of
 //! others as a terminal may get it.
 
+use std::borrow::Cow;
 use std::io;
 
 /// Why bytes are no text.
@@ -81,6 +82,27 @@ pub fn push_printable(shown: &mut String, sign: char) {
         true => shown.extend(sign.escape_unicode()),
         false => shown.push(sign),
     }
+}
+
+/// Replaces the characters that would control a terminal with JSON `\uXXXX` escapes. Line feeds are
+/// kept, so that complete log lines can be passed in. JSON text keeps its meaning.
+pub(crate) fn escape_controls(text: &str) -> Cow<'_, str> {
+    let needs_escape = |character| character != '\n' && steers(character);
+    let is_plain_ascii = text.bytes().all(|byte| matches!(byte, b' '..=b'~' | b'\n'));
+    if is_plain_ascii || !text.contains(needs_escape) {
+        return text.into();
+    }
+    let mut escaped = String::with_capacity(text.len() + 16);
+    for character in text.chars() {
+        if !needs_escape(character) {
+            escaped.push(character);
+            continue;
+        }
+        for unit in character.encode_utf16(&mut [0; 2]) {
+            escaped += &format!("\\u{unit:04x}");
+        }
+    }
+    escaped.into()
 }
 
 /// As [`printable`], sign for sign, where columns are to stay: those that would steer are `?`.

@@ -2,11 +2,14 @@
 //! level. A thread of its own writes it: when stderr is no longer read, lines are lost, and no
 //! worker waits.
 
+use std::io::{self, Write};
+
 use tracing_appender::non_blocking::WorkerGuard;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, Registry, fmt, reload};
 
+use crate::base::text::escape_controls;
 use crate::config::{LogFormat, LogPlan};
 
 /// The installed log; changes the level later. Dropping it waits a moment until all lines are
@@ -19,7 +22,7 @@ pub(super) struct Log {
 /// Installs the process's subscriber; when there is one already, that one stays.
 pub(super) fn init(plan: &LogPlan) -> Log {
     let (filter, handle) = reload::Layer::new(filter(&plan.level));
-    let (stderr, writer) = tracing_appender::non_blocking(std::io::stderr());
+    let (stderr, writer) = tracing_appender::non_blocking(Escaping(io::stderr()));
     let lines = fmt::layer().with_writer(stderr);
     let layer = match plan.format {
         LogFormat::Text => lines.with_ansi(false).with_filter(filter).boxed(),
@@ -50,4 +53,33 @@ fn filter(level: &str) -> EnvFilter {
         )
     };
     EnvFilter::try_new(text).unwrap_or_else(|_| EnvFilter::new("info"))
+}
+
+/// Escapes terminal controls, which clients can place in fields such as a certificate name. Each
+/// write must be a complete log line.
+struct Escaping<W>(W);
+
+impl<W: Write> Write for Escaping<W> {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        self.0.write_all(escape_controls(&String::from_utf8_lossy(line)).as_bytes())?;
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn terminal_controls_are_escaped_and_json_keeps_its_meaning() {
+        let name = "ä\u{7f}\u{9b}\u{202e}\u{e0041}";
+        let mut log = Escaping(Vec::new());
+        log.write_all(format!("\"{name}\"\n").as_bytes()).unwrap();
+        assert_eq!(log.0, "\"ä\\u007f\\u009b\\u202e\\udb40\\udc41\"\n".as_bytes());
+        assert_eq!(serde_json::from_slice::<String>(&log.0).unwrap(), name);
+    }
 }

@@ -1,11 +1,15 @@
 //! The formats of a line. Fields keep their names and order; new ones are added at the end.
 
+use std::borrow::Cow;
 use std::fmt::{self, Display, Write as _};
 use std::io::Write;
 use std::time::Duration;
 
 use super::{Record, RequestDetails, TlsDetails};
+use crate::base::redact::redact_userinfo;
+use crate::base::text::escape_controls;
 use crate::base::time;
+use crate::proxy::http::RequestTexts;
 use crate::proxy::plan::AccessLogFormat;
 
 /// Appends the line of `record`, with its end of line.
@@ -25,7 +29,7 @@ pub(super) fn line(format: AccessLogFormat, record: &Record, out: &mut Vec<u8>) 
     // Writing to a Vec cannot fail.
     let _ = match format {
         AccessLogFormat::Json => {
-            let rule = serde_json::Value::from(&*rule.0);
+            let rule = json(Some(&rule.0));
             let quote = if record.backend.is_some() { "\"" } else { "" };
             let backend: &dyn Display = if record.backend.is_some() { &backend } else { &"null" };
             writeln!(
@@ -90,12 +94,12 @@ impl Display for JsonRequest<'_> {
              \"request_id\":{},\"user_agent\":{},\"referer\":{},\"first_byte_ms\":{},\
              \"protocol\":\"HTTP/{}\",\"grpc_status\":{}",
             json(some(texts.method())),
-            json(some(texts.host())),
-            json(some(&texts.target())),
+            json(some(&redact_userinfo(texts.host()))),
+            json(some(&target(texts))),
             json(route.as_deref()),
             json(some(texts.request_id())),
             json(some(texts.user_agent())),
-            json(some(texts.referer())),
+            json(some(&referer(texts))),
             Ms(*first_byte),
             version.number(),
             json(*grpc_status),
@@ -118,12 +122,12 @@ impl Display for TextRequest<'_> {
             " method={} host={} path={} status={status} route={} request_id={} user_agent={} \
              referer={} first_byte_ms={} protocol=HTTP/{} grpc_status={}",
             Quoted(some(texts.method())),
-            Quoted(some(texts.host())),
-            Quoted(some(&texts.target())),
+            Quoted(some(&redact_userinfo(texts.host()))),
+            Quoted(some(&target(texts))),
             Quoted(route.as_deref()),
             Quoted(some(texts.request_id())),
             Quoted(some(texts.user_agent())),
-            Quoted(some(texts.referer())),
+            Quoted(some(&referer(texts))),
             Ms(*first_byte),
             version.number(),
             OrDash(*grpc_status),
@@ -138,10 +142,10 @@ struct CombinedRequest<'a>(&'a RequestDetails, u64);
 impl Display for CombinedRequest<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let RequestDetails { texts, status, version, .. } = self.0;
-        let target = texts.target();
+        let (target, referer) = (target(texts), referer(texts));
         let line = [texts.method(), " ", &target, " HTTP/", version.number()].concat();
         let line = if texts.method().is_empty() { None } else { Some(&*line) };
-        let (referer, user_agent) = (some(texts.referer()), some(texts.user_agent()));
+        let (referer, user_agent) = (some(&referer), some(texts.user_agent()));
         let [line, referer, user_agent] = [line, referer, user_agent].map(Escaped);
         // Who had no answer is logged as who did not wait for one: tools know this status.
         let status = if *status == 0 { 499 } else { *status };
@@ -178,9 +182,31 @@ impl<T: Display> Display for OrDash<T> {
     }
 }
 
-/// A text or `null`, as JSON.
-fn json(text: Option<&str>) -> serde_json::Value {
-    text.into()
+/// A text or `null`, as JSON. JSON itself permits DEL, C1 controls and bidirectional overrides in a
+/// string, but logs are read in terminals.
+fn json(text: Option<&str>) -> String {
+    let json = serde_json::to_string(&text).unwrap_or_default();
+    match escape_controls(&json) {
+        Cow::Borrowed(_) => json,
+        Cow::Owned(escaped) => escaped,
+    }
+}
+
+/// The request target. One that was rejected may be a complete URL with a password.
+fn target(texts: &RequestTexts) -> String {
+    let target = texts.target();
+    if target.starts_with('/') { target } else { redact_userinfo(&target).into_owned() }
+}
+
+/// The `Referer` without the userinfo that some clients leave in it (RFC 9110, section 10.1.3).
+fn referer(texts: &RequestTexts) -> Cow<'_, str> {
+    let url = texts.referer();
+    let authority = url.find("://").map_or(0, |scheme| scheme + 3);
+    let end = url[authority..].find('/').map_or(url.len(), |path| authority + path);
+    match redact_userinfo(&url[..end]) {
+        Cow::Borrowed(_) => url.into(),
+        Cow::Owned(masked) => (masked + &url[end..]).into(),
+    }
 }
 
 /// A text in quotes, or a dash.
