@@ -9,7 +9,9 @@ use rustls::server::ProducesTickets;
 
 use crate::base::{ListenAddr, View};
 use crate::net::TcpOptions;
-use crate::net::tls::{ClientsPlan, SetupError, Terminator, TlsMode, TlsPlan, TlsRoute};
+use crate::net::tls::{
+    ClientsPlan, SetupError, Terminator, TlsMode, TlsPlan, TlsRoute, TlsVersion,
+};
 use crate::traffic::{Access, Authorization, Bans, ClientPacers, ConnectionCaps, Limiter};
 use crate::upstream::Pool;
 
@@ -48,6 +50,12 @@ impl Rule {
         let routes = self.http.iter().flat_map(|http| http.routes());
         let of_routes = routes.flat_map(|route| &route.parts.pools);
         [&self.pool].into_iter().chain(of_routes.filter(|pool| !Arc::ptr_eq(pool, &self.pool)))
+    }
+
+    /// Whether both rules agree on the use of TLS and of PROXY headers.
+    pub(super) fn has_transport_of(&self, other: &Rule) -> bool {
+        self.plan.tls.is_some() == other.plan.tls.is_some()
+            && self.plan.proxy_from.is_some() == other.plan.proxy_from.is_some()
     }
 
     /// The pools of those that judge its requests, each once.
@@ -124,8 +132,8 @@ impl Snapshot {
     }
 
     /// What requests go by that come on a connection of `rule` to `address`: the rule as it is now.
-    /// `None`: another one is served there, or none, or it asks for other certificates; such
-    /// clients have to connect again.
+    /// `None`: another one is served there, or none, or its handshake requirements have changed;
+    /// such clients have to connect again.
     pub fn successor(&self, rule: &Arc<Rule>, address: ListenAddr) -> Option<&Arc<Rule>> {
         // Asked for every request, and mostly nothing has changed.
         if let Some(now) = self.rules.iter().take(8).find(|now| Arc::ptr_eq(now, rule)) {
@@ -136,8 +144,8 @@ impl Snapshot {
             || (Arc::ptr_eq(&now.stats, &rule.stats)
                 && now.plan.name == rule.plan.name
                 && now.http.is_some()
-                && now.plan.tls.is_some() == rule.plan.tls.is_some()
-                && clients(&now.plan) == clients(&rule.plan));
+                && now.has_transport_of(rule)
+                && client_requirements(&now.plan) == client_requirements(&rule.plan));
         same.then_some(now)
     }
 
@@ -156,10 +164,10 @@ impl Snapshot {
     }
 }
 
-/// The certificates that a rule asks its clients for.
-fn clients(plan: &RulePlan) -> Option<&ClientsPlan> {
+/// The client certificates and the minimum TLS version that a rule requires.
+fn client_requirements(plan: &RulePlan) -> Option<(Option<&ClientsPlan>, TlsVersion)> {
     match &plan.tls.as_ref()?.mode {
-        TlsMode::Terminate(plan) => plan.clients.as_ref(),
+        TlsMode::Terminate(plan) => Some((plan.clients.as_ref(), plan.min_version)),
         TlsMode::Passthrough => None,
     }
 }

@@ -116,6 +116,25 @@ impl Authorization {
         let rule = self.rules.iter().find(matches).map(|compiled| &compiled.rule);
         AuthzDecision { permission: rule.map_or(self.default, |rule| rule.action), rule }
     }
+
+    /// Whether `identity` may use at least one backend. This decides requests that the proxy
+    /// responds to itself.
+    pub(crate) fn allows_any_backend(&self, identity: Option<&Identity>) -> bool {
+        let applies = |compiled: &&CompiledRule| {
+            compiled.rule.route.is_none()
+                && identity.is_some_and(|identity| compiled.matches_identity(identity))
+        };
+        let mut denied = Vec::new();
+        for CompiledRule { rule, .. } in self.rules.iter().filter(applies) {
+            match (&rule.backend, rule.action) {
+                (None, action) => return action == Permission::Allow,
+                (Some(backend), Permission::Deny) => denied.push(backend),
+                (Some(backend), Permission::Allow) if !denied.contains(&backend) => return true,
+                (Some(_), Permission::Allow) => {}
+            }
+        }
+        self.default == Permission::Allow
+    }
 }
 
 impl CompiledRule {

@@ -23,6 +23,7 @@ use crate::base::time;
 use crate::http::h2::flood::{Allowance, Answer, FrameHeads};
 use crate::net::MaybeTlsStream;
 use crate::net::relay::transport::RelayIo;
+use crate::net::tls::Session;
 
 /// Bytes of frames that wait for the socket.
 const MOST_OUTGOING: usize = 64 * 1024;
@@ -149,6 +150,11 @@ impl Link {
             std::mem::take(&mut state.waiting)
         };
         waiting.into_iter().for_each(Waker::wake);
+    }
+
+    /// Calls `inspect` with the connection's TLS session, if it has one.
+    pub(crate) fn with_tls_session<T>(&self, inspect: impl FnOnce(Option<&Session>) -> T) -> T {
+        inspect(self.0.lock().stream.tls_session())
     }
 
     /// What was seen of the client.

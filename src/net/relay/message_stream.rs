@@ -17,7 +17,7 @@ use std::time::Instant;
 use tokio::net::TcpStream;
 
 use crate::net::client_watch::{ClientSign, ClientWatch};
-use crate::net::tls::WHOLE_RECORD;
+use crate::net::tls::{Session, WHOLE_RECORD};
 
 use super::direction::is_reset;
 use super::transport::{MaybeTlsStream, RelayIo};
@@ -118,6 +118,19 @@ impl MessageStream {
     /// Where it came to, where it has a socket of its own.
     pub(crate) fn local_address(&self) -> Option<SocketAddr> {
         self.stream.socket()?.local_addr().ok()
+    }
+
+    /// The address of the socket's peer.
+    pub(crate) fn peer_address(&self) -> Option<SocketAddr> {
+        self.stream.socket()?.peer_addr().ok()
+    }
+
+    /// The TLS session of a connection that is not shared.
+    pub(crate) fn tls_session(&self) -> Option<&Session> {
+        match &self.stream {
+            Carrier::Own(stream) => stream.tls_session(),
+            Carrier::Shared(_) => None,
+        }
     }
 
     /// Whether other messages go over its connection at the same time.

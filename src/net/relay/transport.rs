@@ -130,6 +130,14 @@ impl MaybeTlsStream {
         }
     }
 
+    /// The TLS session, if the connection has one.
+    pub(crate) fn tls_session(&self) -> Option<&Session> {
+        match self {
+            MaybeTlsStream::Bare(_) => None,
+            MaybeTlsStream::Sealed(sealed) => Some(&sealed.session),
+        }
+    }
+
     /// The socket below.
     pub fn socket(&self) -> &TcpStream {
         match self {

@@ -30,6 +30,7 @@ pub struct Terminator {
     /// The same, but every session begins anew.
     anew: Arc<ServerConfig>,
     client_verifier: Option<Arc<ClientVerifier>>,
+    min_version: TlsVersion,
 }
 
 impl Terminator {
@@ -59,7 +60,12 @@ impl Terminator {
         config.session_storage = Arc::new(NoServerSessionStorage {});
         let mut anew = config.clone();
         anew.ticketer = Arc::new(SealingTicketer(Arc::clone(&config.ticketer)));
-        Ok(Terminator { config: Arc::new(config), anew: Arc::new(anew), client_verifier: clients })
+        Ok(Terminator {
+            config: Arc::new(config),
+            anew: Arc::new(anew),
+            client_verifier: clients,
+            min_version: plan.min_version,
+        })
     }
 
     /// Goes through the handshake with the client behind `stream`, which has sent `first` already,
@@ -106,6 +112,28 @@ impl Terminator {
         let stream = acceptor.accept(stream).await?;
         let identity = self.identity_of(stream.get_ref().1)?;
         Ok((stream, identity))
+    }
+
+    /// Evaluates a session that another terminator established. Returns `false` if these settings
+    /// need a new handshake: the TLS version is disabled, a client certificate has become mandatory,
+    /// or client certificates are no longer requested.
+    ///
+    /// # Errors
+    /// The client certificate is not valid under these CAs and CRLs.
+    pub(crate) fn verify_established(&self, session: &Session) -> Result<bool, HandshakeFault> {
+        let agreed = session.agreed();
+        let certificate_fits = match (&self.client_verifier, agreed.peer_certificates()) {
+            (Some(clients), Some([certificate, rest @ ..])) => {
+                let now = Duration::from_millis(time::unix_ms());
+                clients.verify_client_cert(certificate, rest, UnixTime::since_unix_epoch(now))?;
+                true
+            }
+            (Some(clients), _) => !clients.required,
+            (None, chain) => chain.is_none_or(<[_]>::is_empty),
+        };
+        let negotiated = agreed.protocol_version();
+        let mut enabled = versions(self.min_version).iter();
+        Ok(certificate_fits && enabled.any(|enabled| Some(enabled.version) == negotiated))
     }
 
     /// The identity of a session's client, whose certificate is checked again where it was shown in

@@ -17,7 +17,8 @@ use super::facts::ClientFacts;
 use super::h2;
 use super::own::Own;
 use super::record::RequestRecord;
-use super::reload::{LAST_REQUEST, follow_reload};
+use super::reload::access;
+use super::reload::{LAST_REQUEST, Replacement, follow_reload, readmit, replacement};
 use super::request::{Read, Reader, Request};
 use super::rule::HttpRule;
 use super::timer::Timer;
@@ -144,15 +145,20 @@ impl HttpClient {
             loop {
                 let polled = stream.poll_head(cx, |_, bytes, _| {
                     let snapshot = session.listener.worker.snapshot.load();
-                    if seen == 0 {
-                        let address = session.listener.address;
-                        is_served = follow_reload(&snapshot, address, &mut session.rule, http);
-                    }
+                    let address = session.listener.address;
+                    is_served = follow_reload(&snapshot, address, &mut session.rule, http);
+                    let next = match is_served {
+                        true => None,
+                        false => replacement(&snapshot, address, &session.rule),
+                    };
+                    let (rule, http) = next
+                        .as_ref()
+                        .map_or((&session.rule, &*http), |next| (&next.rule, &next.http));
                     let reader = Reader {
                         connection: facts.connection,
                         client: session.client,
                         identity: facts.identity(),
-                        rule: &session.rule,
+                        rule,
                         http,
                         worker: &session.listener.worker,
                         snapshot: &snapshot,
@@ -160,21 +166,33 @@ impl HttpClient {
                     };
                     let first = seen == 0;
                     let (used, read) = reader.read(bytes, &mut seen);
-                    (used, (first, read))
+                    (used, (first, read, next))
                 });
                 match polled {
                     Poll::Pending => break,
-                    Poll::Ready(Ok(Some((_, Read::Request(mut request))))) => {
+                    Poll::Ready(Ok(Some((_, Read::Request(mut request), next)))) => {
                         if request.is_hostless()
                             && let Some(came_to) = stream.local_address()
                         {
                             request.name_host(came_to);
                         }
-                        request.is_last = !is_served;
+                        if !is_served {
+                            request.is_last = true;
+                            match readmit(next, stream.tls_session()) {
+                                Ok(next) => switch_rule(session, http, next),
+                                Err(revoked) => request.own = Some(revoked.response()),
+                            }
+                        }
+                        // Queried for each request, so that idle connections need not store it.
+                        let sender = access::proxy_sender(&session.rule, stream);
+                        let snapshot = session.listener.worker.snapshot.load();
+                        access::enforce(&mut request, facts, sender, &session.rule, &snapshot);
                         return Poll::Ready(Ok(Next::Request(request)));
                     }
-                    Poll::Ready(Ok(Some((_, Read::Http2)))) => return Poll::Ready(Ok(Next::Http2)),
-                    Poll::Ready(Ok(Some((first, Read::Partial)))) => {
+                    Poll::Ready(Ok(Some((_, Read::Http2, _)))) => {
+                        return Poll::Ready(Ok(Next::Http2));
+                    }
+                    Poll::Ready(Ok(Some((first, Read::Partial, _)))) => {
                         if first {
                             timer.set(time::now() + http.options.header_timeout);
                         }
@@ -242,6 +260,17 @@ impl HttpClient {
             None => Ok(outcome),
         }
     }
+}
+
+/// Moves the connection to the rule that serves its last request.
+fn switch_rule(session: &mut SessionRecord, http: &mut Arc<HttpRule>, next: Replacement) {
+    if !Arc::ptr_eq(&session.rule.stats, &next.rule.stats) {
+        // Each rule must count the end of every connection that it counts as open.
+        let worker = session.listener.worker.index;
+        session.rule.stats.shard(worker).ended(Reason::Ok);
+        next.rule.stats.shard(worker).begun();
+    }
+    (session.rule, *http) = (next.rule, next.http);
 }
 
 /// The rest of the last answer. Where it cannot be sent any more, the client is to know that.

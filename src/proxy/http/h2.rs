@@ -7,6 +7,7 @@
 //! ```
 
 use std::future::poll_fn;
+use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -27,7 +28,7 @@ use crate::proxy::rule::Rule;
 use crate::proxy::session_record::SessionRecord;
 
 use super::facts::ClientFacts;
-use super::reload::{LAST_REQUEST, follow_reload};
+use super::reload::{LAST_REQUEST, Revoked, access, follow_reload, readmit, replacement};
 use super::rule::HttpRule;
 use super::timer::Timer;
 use request::Ended;
@@ -61,6 +62,12 @@ struct Served<'c> {
     facts: &'c ClientFacts,
     rule: Arc<Rule>,
     http: Arc<HttpRule>,
+    /// The proxy that sent the connection's PROXY header.
+    proxy_sender: Option<IpAddr>,
+    /// Whether `rule` replaced the rule that accepted the connection.
+    replaced: bool,
+    /// Set once the connection may send no more requests.
+    revoked: Option<Revoked>,
 }
 
 /// How far a connection has come.
@@ -81,6 +88,7 @@ pub(super) async fn serve(
     session: &SessionRecord,
     http: Arc<HttpRule>,
 ) -> Result<Outcome, Refusal> {
+    let proxy_sender = access::proxy_sender(&session.rule, &stream);
     let Some((stream, ahead)) = stream.into_connection() else {
         return Ok(Outcome::new(Reason::ClientGone, Side::Client));
     };
@@ -93,7 +101,15 @@ pub(super) async fn serve(
         Err(outcome) => outcome,
         Ok(connection) => {
             let rule = Arc::clone(&session.rule);
-            let served = Served { session, facts: &facts, rule, http };
+            let served = Served {
+                session,
+                facts: &facts,
+                rule,
+                http,
+                proxy_sender,
+                replaced: false,
+                revoked: None,
+            };
             served.run(connection, &link, &mut timer).await
         }
     };
@@ -218,7 +234,7 @@ impl Served<'_> {
                     Poll::Pending if came.is_empty() => break,
                     // By now what has come of their bodies was read as well, and can go on with them.
                     Poll::Pending => {
-                        self.follow_reload();
+                        self.select_rule(link);
                         // By now the client must have learned that nothing more is taken here.
                         let late = last_request.is_some_and(|last| last <= time::now());
                         for mut accepted in came.drain(..) {
@@ -318,6 +334,23 @@ impl Served<'_> {
         follow_reload(&snapshot, listener.address, &mut self.rule, &mut self.http)
     }
 
+    /// Selects the rule for new requests. These can still arrive after a GOAWAY was sent.
+    fn select_rule(&mut self, link: &Link) {
+        if self.revoked.is_some() || self.follow_reload() {
+            return;
+        }
+        self.replaced = true;
+        let listener = &self.session.listener;
+        let next = replacement(&listener.worker.snapshot.load(), listener.address, &self.rule);
+        if next.as_ref().is_some_and(|next| Arc::ptr_eq(&next.rule, &self.rule)) {
+            return;
+        }
+        match link.with_tls_session(|session| readmit(next, session)) {
+            Ok(next) => (self.rule, self.http) = (next.rule, next.http),
+            Err(revoked) => self.revoked = Some(revoked),
+        }
+    }
+
     /// For a client that is told to go, as long as it reads or learns of it.
     fn patience(&self) -> Duration {
         self.http.options.header_timeout.max(LAST_REQUEST)
@@ -325,7 +358,7 @@ impl Served<'_> {
 
     /// Whether no further request is wanted here.
     fn is_over(&mut self) -> bool {
-        self.session.listener.worker.is_draining() || !self.follow_reload()
+        self.session.listener.worker.is_draining() || self.replaced || !self.follow_reload()
     }
 }
 

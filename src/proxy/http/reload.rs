@@ -1,18 +1,45 @@
-//! What a reload is to the clients that it finds connected.
+//! How a reload affects the clients that are already connected.
+
+pub(super) mod access;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::base::ListenAddr;
+use crate::net::tls::{HandshakeFault, Session};
+use crate::proxy::outcome::{Outcome, Reason, Side};
 use crate::proxy::rule::{Rule, Snapshot};
 
+use super::own::Own;
 use super::rule::HttpRule;
 
 /// How long a connection without a request may still take for a last one, when its rule is gone or the
 /// node drains.
 pub(super) const LAST_REQUEST: Duration = Duration::from_secs(1);
 
-/// Goes over to the rule as it is now. `false`: the connection's requests go to it no longer.
+/// Why a connection may send no more requests after a reload.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Revoked {
+    /// No current rule can serve this connection, but a new connection may succeed.
+    Stale,
+    /// The client certificate is no longer valid.
+    Certificate(Reason),
+}
+
+impl Revoked {
+    pub(super) fn response(self) -> Own {
+        match self {
+            // 421 lets the client repeat any request on a new connection (RFC 9110, section 15.5.20).
+            Revoked::Stale => Own::Refuse { status: 421, reason: "reloaded", side: Side::Proxy },
+            Revoked::Certificate(reason) => {
+                Own::refuse_for(403, Outcome::new(reason, Side::Client))
+            }
+        }
+    }
+}
+
+/// Switches to the current version of the rule. Returns `false` if there is none: the connection
+/// must then close, and its remaining requests go to the [`replacement`].
 pub(super) fn follow_reload(
     snapshot: &Snapshot,
     address: ListenAddr,
@@ -28,4 +55,47 @@ pub(super) fn follow_reload(
         *rule = Arc::clone(next);
     }
     next.is_some()
+}
+
+#[cfg(feature = "node")]
+impl crate::proxy::http_plan::RouteMatch {
+    /// One plan for each combination of host and path.
+    pub(crate) fn plans(&self) -> Result<Vec<crate::http::route::MatchPlan>, super::HttpFault> {
+        super::matches::match_plans(self)
+    }
+}
+
+/// A rule that serves the last requests of a connection which another rule accepted.
+pub(super) struct Replacement {
+    pub(super) rule: Arc<Rule>,
+    pub(super) http: Arc<HttpRule>,
+}
+
+/// Finds the rule that now listens on `address`, or else `rule` at its new address. The caller must
+/// pass the result to [`readmit`] before it serves a request.
+pub(super) fn replacement(
+    snapshot: &Snapshot,
+    address: ListenAddr,
+    rule: &Rule,
+) -> Option<Replacement> {
+    let next = snapshot.by_listener.get(&address).or_else(|| snapshot.rule(&rule.plan.name))?;
+    let http = next.http.as_ref().filter(|_| next.has_transport_of(rule))?;
+    Some(Replacement { rule: Arc::clone(next), http: Arc::clone(http) })
+}
+
+/// Verifies the connection's TLS session against the settings of the `replacement`.
+pub(super) fn readmit(
+    replacement: Option<Replacement>,
+    session: Option<&Session>,
+) -> Result<Replacement, Revoked> {
+    let next = replacement.ok_or(Revoked::Stale)?;
+    let terminator = next.rule.tls.as_ref().and_then(|tls| tls.terminator.as_ref());
+    let Some((terminator, session)) = terminator.zip(session) else { return Ok(next) };
+    match terminator.verify_established(session) {
+        Ok(true) => Ok(next),
+        Ok(false) => Err(Revoked::Stale),
+        Err(HandshakeFault::Revoked) => Err(Revoked::Certificate(Reason::TlsRevoked)),
+        Err(HandshakeFault::Expired) => Err(Revoked::Certificate(Reason::TlsExpired)),
+        Err(_) => Err(Revoked::Certificate(Reason::TlsUntrusted)),
+    }
 }

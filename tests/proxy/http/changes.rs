@@ -20,7 +20,7 @@ async fn the_next_request_of_a_connection_goes_by_the_new_rule() {
     assert!(client.ask(GET).await.ends_with("one"));
 }
 
-/// Another rule has other limits, counts and clients: nobody goes over to it on an old connection.
+/// The new rule has not counted the connection against its limits, so it serves one request only.
 #[tokio::test]
 async fn clients_of_a_rule_that_is_gone_have_to_connect_again() {
     let [one, two] =
@@ -33,7 +33,7 @@ async fn clients_of_a_rule_that_is_gone_have_to_connect_again() {
     proxy.replace(http_plan(&[two.address])).await;
     busy.send(GET).await;
     let last = busy.rest().await;
-    assert!(last.contains("\r\nConnection: close\r\n") && last.ends_with("one"), "{last}");
+    assert!(last.contains("\r\nConnection: close\r\n") && last.ends_with("two"), "{last}");
     assert!(idle.ends().await);
     assert!(Client::of(&proxy).await.ask(GET).await.ends_with("two"));
 }

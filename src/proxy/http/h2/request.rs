@@ -28,6 +28,7 @@ use super::super::exchange::{After, Exchange, Tries};
 use super::super::facts::ClientFacts;
 use super::super::own::Own;
 use super::super::record::RequestRecord;
+use super::super::reload::access;
 use super::super::request::{Reader, Request};
 use super::super::rule::HttpRule;
 use super::super::timer::Timer;
@@ -91,6 +92,10 @@ pub(super) fn take<'c>(
                 (Framing::None, Box::new(refused))
             }
         };
+    match served.revoked {
+        Some(revoked) => request.own = Some(revoked.response()),
+        None => access::enforce(&mut request, facts, served.proxy_sender, &served.rule, &snapshot),
+    }
     request.websocket = websocket.map(|websocket| websocket.accept.into());
     let is_head = parts.method == ::http::Method::HEAD;
     let stream = ServedStream::new(body, framing, reply, is_head, link.clone());

@@ -1,0 +1,90 @@
+//! Access checks that routing does not cover.
+//!
+//! A connection can outlast the settings under which it was accepted, so the checks of its
+//! addresses are repeated for every request. Authorization by client certificate normally happens
+//! when a backend is selected, so routes without a backend are checked here.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use crate::net::MessageStream;
+use crate::proxy::outcome::{Outcome, Reason, Side};
+use crate::proxy::rule::{Rule, Snapshot};
+
+use super::super::facts::ClientFacts;
+use super::super::own::Own;
+use super::super::request::Request;
+
+/// Replaces the planned response with a 403 if `rule` no longer admits the connection, or does not
+/// authorize the client for a redirect or fixed response.
+///
+/// `sender` is the address of the proxy that sent a PROXY header.
+pub(in crate::proxy::http) fn enforce(
+    request: &mut Request,
+    facts: &ClientFacts,
+    sender: Option<IpAddr>,
+    rule: &Rule,
+    snapshot: &Snapshot,
+) {
+    let checked = check_addresses(request, facts.connection.peer, sender, rule, snapshot)
+        .and_then(|()| check_local_response(request, facts, rule));
+    if let Err(reason) = checked {
+        request.own = Some(Own::refuse_for(403, Outcome::new(reason, Side::Client)));
+    }
+}
+
+/// The address of the socket's peer, if `rule` reads PROXY headers.
+pub(in crate::proxy::http) fn proxy_sender(rule: &Rule, stream: &MessageStream) -> Option<IpAddr> {
+    rule.plan.proxy_from.as_ref()?;
+    // The address is unavailable only after a reset. The unspecified address is never trusted.
+    Some(
+        stream.peer_address().map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.ip().to_canonical()),
+    )
+}
+
+fn check_addresses(
+    request: &Request,
+    peer: IpAddr,
+    sender: Option<IpAddr>,
+    rule: &Rule,
+    snapshot: &Snapshot,
+) -> Result<(), Reason> {
+    let client = request.client.ip();
+    let forwarder = (peer != client).then_some(peer);
+    // A proxy need not be on the allow list, but it must not be banned or denied.
+    for proxy in sender.into_iter().chain(forwarder) {
+        if snapshot.bans.load().refuses(proxy) {
+            return Err(Reason::Banned);
+        }
+        if rule.access.denies(proxy) {
+            return Err(Reason::AccessDenied);
+        }
+    }
+    if let (Some(sender), Some(trusted)) = (sender, &rule.plan.proxy_from)
+        && !trusted.iter().any(|network| network.contains(&sender))
+    {
+        return Err(Reason::ProxyUntrusted);
+    }
+    if rule.access.allows(client) {
+        return Ok(());
+    }
+    // The client of a request that could not be parsed is unknown if a proxy sent it.
+    let from_proxy = || rule.http.as_ref().is_some_and(|http| http.trusts(client));
+    match request.own {
+        // Bans of the client are checked while the request is read, and take precedence.
+        Some(Own::Refuse { status: 403, .. }) => Ok(()),
+        Some(Own::Refuse { .. }) if request.route.is_none() && from_proxy() => Ok(()),
+        _ => Err(Reason::AccessDenied),
+    }
+}
+
+fn check_local_response(request: &Request, facts: &ClientFacts, rule: &Rule) -> Result<(), Reason> {
+    if !matches!(request.own, Some(Own::OfRoute)) {
+        return Ok(());
+    }
+    let of_route = request.route.as_ref().and_then(|route| route.authorization.as_ref());
+    let mut policies = rule.authorization.as_deref().into_iter().chain(of_route);
+    match policies.all(|policy| policy.allows_any_backend(facts.identity.as_deref())) {
+        true => Ok(()),
+        false => Err(Reason::NotAuthorized),
+    }
+}
