@@ -114,8 +114,12 @@ pub(super) fn require_identity(
 
 /// A warning where `default` allows what the rules seem to deny: rules that deny do not match a
 /// client without a certificate, and rules that only allow deny nothing.
-pub(super) fn check_default(rule: &file::Rule, at: &str, diagnostics: &mut Diagnostics<'_>) {
-    let (Some(tls), Some(authorization)) = (&rule.tls, &rule.authorization) else { return };
+pub(super) fn check_default(
+    authorization: &file::Authorization,
+    context: RuleContext<'_>,
+    diagnostics: &mut Diagnostics<'_>,
+) {
+    let (Some(tls), at) = (&context.rule.tls, context.at) else { return };
     let denies = |rule: &file::AuthorizationRule| rule.action == Some(file::Permission::Deny);
     let mut rules = authorization.rules.iter().flatten();
     if authorization.default == file::Permission::Deny || authorization.rules.is_empty() {

@@ -1,5 +1,7 @@
 //! Validation of rules: their names, and the plan of each from its parts.
 
+mod shadowing;
+
 use std::collections::HashMap;
 use std::iter;
 
@@ -98,6 +100,7 @@ fn plan(
     http::settle(http.as_ref().and_then(|http| http.options.sticky.as_ref()), &mut pool);
     if let Some(http) = &http {
         warn_of_auto(&pool, http, context, diagnostics);
+        shadowing::check(http, context, diagnostics);
     }
     // An HTTP rule counts requests, and has its limits in its own plan.
     let rate_limit = match &http {
@@ -157,7 +160,7 @@ fn authorization(
 ) -> Option<AuthorizationPlan> {
     let written = context.rule.authorization.as_ref()?;
     authorization::require_identity(context, "authorization", diagnostics);
-    authorization::check_default(context.rule, context.at, diagnostics);
+    authorization::check_default(written, context, diagnostics);
     let at = context.field("authorization");
     Some(authorization::plan(written, backends, routes, &at, diagnostics))
 }

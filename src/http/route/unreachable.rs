@@ -1,5 +1,7 @@
 //! Routes that no request can reach, for `tidegate check`.
 
+mod shadowed;
+
 use std::collections::HashMap;
 
 use super::{MatchPlan, PathPattern};

@@ -1,5 +1,7 @@
 //! Matches with several values, any of which is taken.
 
+mod shadowing;
+
 use super::faults::faults;
 use super::*;
 

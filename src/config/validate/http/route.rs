@@ -47,6 +47,7 @@ pub(super) fn plan(
     }
     let authorization = route.authorization.as_ref().map(|written| {
         authorization::require_identity(context, "authorization", diagnostics);
+        authorization::check_default(written, context, diagnostics);
         let groups = action.groups().iter();
         let backends: Vec<_> = groups.flat_map(|group| group.pool.backends.clone()).collect();
         authorization::plan(written, &backends, &[], &context.field("authorization"), diagnostics)

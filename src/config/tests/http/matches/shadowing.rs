@@ -1,0 +1,75 @@
+//! Warnings for routes and access settings that have less effect than they appear to have.
+
+use super::*;
+
+/// The warnings for two routes: the first blocks requests and the second serves them.
+fn warnings(blocked: &str, served: &str, more: &str) -> Vec<String> {
+    let routes = format!(
+        "routes: [{{ match: {{ {blocked} }}, respond: 403 }}, \
+         {{ match: {{ {served} }}, backends: [\"b:1\"] }}, {more}]"
+    );
+    let warnings = good(&http_rule(&routes)).warnings;
+    warnings.iter().map(|warning| format!("{}: {}", warning.field, warning.what)).collect()
+}
+
+#[test]
+fn a_broader_route_with_a_higher_precedence_is_reported() {
+    for (blocked, served) in [
+        ("path_prefix: /admin", "host: a.example"),
+        ("path_prefix: /admin", "host: \"*.example\", path_prefix: /"),
+        ("path: /api/admin", "host: a.example, path_prefix: /api"),
+        ("path: /api", "host: a.example, path_prefix: /api"),
+        ("path_prefix: [/a, /b]", "host: [a.example, b.example], method: GET"),
+        ("path_regex: '/\\.git'", "host: a.example"),
+        ("path_regex: '^/api/.*/keys'", "host: a.example, path_prefix: /api"),
+        ("path_prefix: /admin", "host: a.example, path_regex: '^/[a-z]+'"),
+        ("method: DELETE", "host: a.example"),
+        ("headers: { x-debug: '1' }", "host: a.example"),
+        ("host: \"*.example\", path_prefix: /admin", "host: a.example"),
+        ("host: a.example, path_prefix: /admin", "host: \"a.example:8080\""),
+        ("path_prefix: /admin", "path_regex: '\\.php$'"),
+        ("path_prefix: /app/admin", "path_regex: '^/app/.*\\.php$'"),
+    ] {
+        let found = warnings(blocked, served, "");
+        let [warning] = &*found else { panic!("{blocked} and {served}: {found:?}") };
+        assert!(warning.starts_with("rules[0].routes[0].match: "), "{warning}");
+        assert!(warning.contains("is shadowed by routes[1]"), "{warning}");
+    }
+}
+
+#[test]
+fn disjoint_routes_and_deliberate_overrides_are_not_reported() {
+    for (blocked, served) in [
+        ("path_prefix: /admin", "host: a.example, path_prefix: /app"),
+        ("path_prefix: /admin", "host: a.example, path_prefix: /ad"),
+        ("path_prefix: /admin", "host: a.example, path_prefix: /admin"),
+        ("path_prefix: /admin", "host: a.example, path_prefix: /admin/public"),
+        ("path_prefix: /admin", "host: a.example, path: /"),
+        ("path_prefix: /", "host: a.example"),
+        ("path_prefix: /admin, method: POST", "host: a.example, method: GET"),
+        ("host: b.example, path_prefix: /admin", "host: a.example"),
+        ("path_prefix: /admin", "path_regex: '^/static/.*\\.css$'"),
+        ("path_prefix: /admin", "path_regex: '^/admin/.*\\.css$'"),
+    ] {
+        assert_eq!(warnings(blocked, served, ""), [""; 0], "{blocked} and {served}");
+    }
+}
+
+#[test]
+fn the_suggested_copy_removes_the_warning() {
+    let copy = "{ match: { host: \"a.example\", path_prefix: /admin }, respond: 403 }";
+    assert_eq!(warnings("path_prefix: /admin", "host: a.example", copy), [""; 0]);
+}
+
+#[test]
+fn route_authorization_that_denies_nobody_is_reported() {
+    let dir = tempfile::tempdir().unwrap();
+    certs::write(&dir.path().join("a"), &["a.example"]);
+    let text = http_rule(
+        "tls: { cert: a.crt, key: a.key, client_ca: a.crt }\n\
+         routes: [{ respond: 200, authorization: { rules: [{ identity: alice, action: allow }] } }]",
+    );
+    let warnings = read_http(&text, dir.path()).unwrap().warnings;
+    let found = warnings.iter().find(|warning| warning.field == "rules[0].routes[0].authorization");
+    assert!(found.is_some_and(|warning| warning.what.contains("denies nobody")), "{warnings:?}");
+}

@@ -1,0 +1,153 @@
+//! Routes that lose requests to a broader route, for `tidegate check`.
+//!
+//! The host is compared before the path, and a regular expression before a prefix. So a route for a
+//! whole host takes `/admin` away from a route that protects `/admin` on every host.
+
+use std::collections::{HashMap, HashSet};
+
+use crate::http::route::{HostPattern, MatchPlan, PathPattern};
+
+/// Maximum number of candidates that are compared with one route. It bounds the time for very large
+/// configurations.
+const MAX_CANDIDATES: usize = 10_000;
+
+/// The host, path, methods and headers of a match.
+type Identity<'p> =
+    (&'p Option<HostPattern>, (&'p str, &'p str), &'p [String], &'p [(String, Vec<String>)]);
+
+impl MatchPlan {
+    /// Returns `(shadowed, winner)` for each match that loses requests to a match with a more specific
+    /// host but a broader path or fewer conditions. A host that repeats the shadowed match is exempt.
+    pub fn shadowed_by_host(plans: &[MatchPlan]) -> Vec<(usize, usize)> {
+        let mut rivals: HashMap<_, Vec<usize>> = HashMap::new();
+        for (index, plan) in plans.iter().enumerate() {
+            for host in plan.host.iter().flat_map(broader_hosts) {
+                rivals.entry((host, place(&plan.path))).or_default().push(index);
+            }
+        }
+        let declared: HashSet<_> = plans.iter().map(|plan| identity(&plan.host, plan)).collect();
+        let find = |(index, plan): (usize, &MatchPlan)| {
+            let lists =
+                places_around(&plan.path).filter_map(|at| rivals.get(&(plan.host.clone(), at)));
+            let winner = lists.flatten().take(MAX_CANDIDATES).find(|rival| {
+                let rival = &plans[**rival];
+                is_broader(rival, plan) && !declared.contains(&identity(&rival.host, plan))
+            });
+            Some((index, *winner?))
+        };
+        plans.iter().enumerate().filter_map(find).collect()
+    }
+
+    /// Returns `(shadowed, winner)` for each prefix that loses requests to a regular expression of the
+    /// same host, such as `/admin` to `\.php$`. Only pairs that are `relevant` count.
+    pub fn shadowed_by_regex(
+        plans: &[MatchPlan],
+        relevant: impl Fn(usize, usize) -> bool,
+    ) -> Vec<(usize, usize)> {
+        let mut regexes: HashMap<_, Vec<(usize, &str)>> = HashMap::new();
+        for (index, plan) in plans.iter().enumerate() {
+            if let PathPattern::Regex(regex) = &plan.path {
+                let scope = open_scope(regex.0.as_str());
+                regexes.entry(&plan.host).or_default().extend(scope.map(|scope| (index, scope)));
+            }
+        }
+        let find = |(index, plan): (usize, &MatchPlan)| {
+            let PathPattern::Prefix(prefix) = &plan.path else { return None };
+            let mut candidates = regexes.get(&plan.host)?.iter().take(MAX_CANDIDATES);
+            let (winner, _) = candidates.find(|(rival, scope)| {
+                prefix.starts_with(scope)
+                    && prefix != scope
+                    && overlaps(&plans[*rival], plan)
+                    && relevant(index, *rival)
+            })?;
+            Some((index, *winner))
+        };
+        plans.iter().enumerate().filter_map(find).collect()
+    }
+}
+
+/// The patterns that match every request for `host` but have a lower precedence.
+fn broader_hosts(host: &HostPattern) -> Vec<Option<HostPattern>> {
+    let parents = host.name.match_indices('.').map(|(dot, _)| (&host.name[dot + 1..], true));
+    let mut all = vec![None];
+    for (name, wildcard) in [(&*host.name, host.wildcard)].into_iter().chain(parents) {
+        for port in [None].into_iter().chain(host.port.map(Some)) {
+            let pattern = HostPattern { name: name.to_owned(), wildcard, port };
+            all.extend((pattern != *host).then_some(Some(pattern)));
+        }
+    }
+    all
+}
+
+/// The key under which a path is indexed: its literal text, or `None` for a regular expression.
+fn place(path: &PathPattern) -> Option<&str> {
+    match path {
+        PathPattern::Any => Some(""),
+        PathPattern::Exact(path) | PathPattern::Prefix(path) => Some(path),
+        PathPattern::Regex(_) => None,
+    }
+}
+
+/// The keys of the paths that may cover `path`.
+fn places_around(path: &PathPattern) -> impl Iterator<Item = Option<&str>> {
+    let text = match path {
+        PathPattern::Regex(regex) => literal_prefix(regex.0.as_str()).map_or("", |(text, _)| text),
+        _ => place(path).unwrap_or_default(),
+    };
+    let parents = text.match_indices('/').map(move |(slash, _)| &text[..slash]);
+    parents.chain([text]).map(Some).chain([None])
+}
+
+/// What makes `plan` the same match when it is written for `host`.
+fn identity<'p>(host: &'p Option<HostPattern>, plan: &'p MatchPlan) -> Identity<'p> {
+    (host, plan.path.signed(), &plan.methods[..], &plan.headers[..])
+}
+
+/// Whether `rival`, whose path is indexed around that of `plan`, takes requests from it while being
+/// less specific.
+fn is_broader(rival: &MatchPlan, plan: &MatchPlan) -> bool {
+    if !overlaps(rival, plan) {
+        return false;
+    }
+    if rival.path == plan.path {
+        let fewer_methods = rival.methods.is_empty() && !plan.methods.is_empty();
+        return fewer_methods || rival.headers.len() < plan.headers.len();
+    }
+    match (&rival.path, &plan.path) {
+        (PathPattern::Any | PathPattern::Prefix(_), _) => true,
+        (PathPattern::Regex(regex), PathPattern::Exact(path)) => regex.0.is_match(path.as_bytes()),
+        (PathPattern::Regex(regex), PathPattern::Prefix(prefix)) => {
+            let scope = open_scope(regex.0.as_str());
+            scope.is_some_and(|scope| prefix.starts_with(scope))
+                || regex.0.is_match(format!("{prefix}/").as_bytes())
+        }
+        _ => false,
+    }
+}
+
+/// Whether a request can satisfy the methods and headers of both.
+fn overlaps(one: &MatchPlan, other: &MatchPlan) -> bool {
+    let share = |a: &[String], b: &[String]| a.iter().any(|value| b.contains(value));
+    let conflicts = |(name, values): &(String, Vec<String>)| {
+        other.headers.iter().any(|(same, others)| same == name && !share(values, others))
+    };
+    (one.methods.is_empty() || other.methods.is_empty() || share(&one.methods, &other.methods))
+        && !one.headers.iter().any(conflicts)
+}
+
+/// The literal text after the `^` of an anchored expression, and the rest of the expression.
+fn literal_prefix(regex: &str) -> Option<(&str, &str)> {
+    let regex = regex.trim_start_matches("(?i)").strip_prefix('^')?;
+    let is_literal = |c: char| c.is_ascii_alphanumeric() || "/_-".contains(c);
+    Some(regex.split_at(regex.find(|c| !is_literal(c)).unwrap_or(regex.len())))
+}
+
+/// The prefix below which the expression can match at any depth: empty for `\.php$`, and `/app/` for
+/// `^/app/.*\.php$`. `None` if that cannot be read from its text.
+fn open_scope(regex: &str) -> Option<&str> {
+    let Some((literal, rest)) = literal_prefix(regex) else {
+        return (!regex.replace("[^", "").contains('^')).then_some("");
+    };
+    let rest = rest.trim_start_matches('(');
+    (rest.is_empty() || rest.starts_with(".*") || rest.starts_with(".+")).then_some(literal)
+}
