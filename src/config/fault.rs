@@ -46,6 +46,11 @@ impl Faults {
         Faults { fingerprints, ..self }
     }
 
+    /// Applies `change` to each error.
+    pub(super) fn change_each(&mut self, change: impl FnMut(&mut Fault)) {
+        self.all.iter_mut().for_each(change);
+    }
+
     /// The files that the configuration names, as they were read: the correction may be made there.
     pub fn fingerprints(&self) -> &FileFingerprints {
         &self.fingerprints

@@ -4,6 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use super::fault::{Fault, Problem};
+use super::source::Redactor;
 use super::yaml::Position;
 
 /// The position of each field: `rules[0].listen` → line and column.
@@ -14,6 +15,8 @@ pub(super) struct Positions {
     pub(super) fields: HashMap<String, Position>,
     /// Fields that were refused, and all around them.
     refused: HashSet<String>,
+    /// Masks secrets in every error and warning that is created here.
+    pub(super) redactor: Redactor,
 }
 
 impl Positions {
@@ -58,7 +61,7 @@ impl Positions {
                 None => break None,
             }
         };
-        Fault {
+        let mut error = Fault {
             file: position.and_then(|position| self.file(position)),
             line: position.map(|position| position.line),
             column: position.map(|position| position.column),
@@ -66,6 +69,8 @@ impl Positions {
             field: if field.ends_with(']') && position.is_some() { near } else { field }.to_owned(),
             what: problem.what,
             remedy: problem.remedy,
-        }
+        };
+        self.redactor.mask_in(&mut error);
+        error
     }
 }

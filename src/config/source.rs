@@ -1,6 +1,8 @@
 //! The text that a configuration was made from, so that it can be made again when the file is no
 //! longer good.
 
+mod redaction;
+
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -11,7 +13,9 @@ use serde::{Deserialize, Serialize};
 
 use super::joined::Texts;
 use super::variables::Environment;
-use super::{Faults, Loaded, parse_with};
+use super::{Draft, Faults, Loaded, parse_with};
+
+pub(super) use redaction::Redactor;
 
 /// Files that are read from somewhere else: the path that the configuration comes to, and where its
 /// copy is.
@@ -26,14 +30,15 @@ pub struct Source {
 }
 
 impl Source {
-    /// Has `read` read `texts`, and notes which variables it asks for.
-    pub(super) fn record<T>(
+    /// Has `read` read `texts`, and notes which variables it asks for. Their values are
+    /// needed to mask secrets in the errors of the draft, and in those that are found later.
+    pub(super) fn record(
         texts: Texts,
         environment: Environment<'_>,
-        read: impl FnOnce(&Texts, Environment<'_>) -> T,
-    ) -> (Source, T) {
+        read: impl FnOnce(&Texts, Environment<'_>) -> Result<Draft, Faults>,
+    ) -> (Source, Result<Draft, Faults>) {
         let variables = RefCell::new(BTreeMap::new());
-        let done = read(&texts, &|name| {
+        let mut draft = read(&texts, &|name| {
             let value = environment(name);
             // Other than UTF-8 is a fault.
             if let Some(text) = value.as_ref().and_then(|value| value.to_str()) {
@@ -41,7 +46,16 @@ impl Source {
             }
             value
         });
-        (Source { texts: texts.into(), variables: variables.into_inner().into() }, done)
+        let source = Source { texts: texts.into(), variables: variables.into_inner().into() };
+        let redactor = Redactor::new(source.clone());
+        match &mut draft {
+            Ok(draft) => {
+                draft.faults.iter_mut().for_each(|error| redactor.mask_in(error));
+                draft.positions.redactor = redactor;
+            }
+            Err(errors) => errors.change_each(|error| redactor.mask_in(error)),
+        }
+        (source, draft)
     }
 
     /// Loads it again, with the variables as they were. `name` and `dir` are as for

@@ -62,7 +62,9 @@ fn with_required_keys(mut text: String) -> String {
 
 /// Parses a file that need not be complete.
 fn parsed(text: String) -> Parsed {
-    let (source, ()) = Source::record(vec![(String::new(), text)], &|_| None, |_, _| ());
+    let (source, _) = Source::record(vec![(String::new(), text)], &|_| None, |_, _| {
+        Err(Faults::new("lb.yaml", Vec::new()))
+    });
     let mut written = Written::default();
     written.source = source;
     Parsed::of(&written).unwrap()

@@ -1,5 +1,7 @@
 //! Robustness: no input makes loading panic, take too long, or accept what it should not.
 
+mod secrets;
+
 use std::time::Instant;
 
 use proptest::prelude::*;
