@@ -104,11 +104,10 @@ impl Plan {
         found
     }
 
-    /// The same plan with these files read anew.
-    ///
-    /// # Errors
-    /// Every file that cannot be used now, each once.
-    pub fn reload_material(&self) -> Result<Plan, Vec<MaterialError>> {
+    /// Reads these files and the admin token again. Returns the updated plan and one error for each
+    /// unusable file. Such a file keeps its previous content and does not hold back the others,
+    /// which may contain revocations.
+    pub fn reload_material(&self) -> (Plan, Vec<MaterialError>) {
         let mut plan = self.clone();
         let mut cache = FileCache::default();
         let mut faults: Vec<MaterialError> = Vec::new();
@@ -127,6 +126,9 @@ impl Plan {
                         Ok(())
                     }
                     Err(mut problems) => {
+                        if let Some(remaining) = user_file::without_revoked(held) {
+                            *held = Arc::new(remaining);
+                        }
                         let Problem { what, remedy } = problems.swap_remove(0);
                         Err(MaterialError { which: FileRole::Users, what, remedy })
                     }
@@ -134,7 +136,10 @@ impl Plan {
             };
             faults.extend(read.err().filter(|fault| !faults.contains(fault)));
         });
-        if faults.is_empty() { Ok(plan) } else { Err(faults) }
+        if let Err(Problem { what, remedy }) = plan.admin.reload_token() {
+            faults.push(MaterialError { which: FileRole::Users, what, remedy });
+        }
+        (plan, faults)
     }
 }
 

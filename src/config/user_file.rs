@@ -40,3 +40,9 @@ pub(super) fn read(path: &Path) -> Result<UserFile, Vec<Problem>> {
     })?;
     Ok(UserFile { path: path.to_owned(), users })
 }
+
+/// The users of `current` that its file, which is invalid now, has not revoked.
+pub(super) fn without_revoked(current: &UserFile) -> Option<UserFile> {
+    let text = open(&current.path).and_then(|file| read_text(file, LARGEST)).ok()?;
+    Some(UserFile { path: current.path.clone(), users: current.users.without_revoked(&text) })
+}

@@ -12,7 +12,6 @@ use crate::base::events::EventKind;
 use crate::base::text::first_fault;
 use crate::cluster::transport::keyring::{self, Keyring, RingError};
 use crate::config::{self, FileFingerprints};
-use crate::net::tls::MaterialError;
 
 /// What is said when a node is to read such a configuration again.
 const READ_ONCE: &str = "there is nothing to read again: this node had its configuration from standard input or \
@@ -184,8 +183,8 @@ impl Node {
         self.refused_files.lock().clone()
     }
 
-    /// Reads the certificates, keys, authorities and revocation lists of the running configuration
-    /// again, and applies them, or keeps the old ones. The configuration's own file is not read.
+    /// Reads the TLS files, htpasswd files and admin token of the running configuration again, and
+    /// applies those that are valid. The configuration file itself is not read.
     pub async fn reload_certificates(&self) -> Reload {
         let _one_at_a_time = self.reloading.lock().await;
         self.renew_certificates().await
@@ -193,31 +192,28 @@ impl Node {
 
     async fn renew_certificates(&self) -> Reload {
         let running = self.plan();
-        let text = |error: &MaterialError| error.to_string();
-        let read = running
-            .reload_material()
-            .map_err(|faults| faults.iter().map(text).collect::<Vec<_>>().join("\n"));
-        let result = match read {
-            Ok(plan) if plan == *running => Ok(Reload::Unchanged),
-            Ok(plan) => self
-                .apply_plan(plan)
-                .await
-                .map(|()| Reload::Applied)
-                .map_err(|error| error.to_string()),
-            Err(faults) => Err(faults),
-        };
-        match &result {
-            Ok(Reload::Applied) => {
-                tracing::info!("certificates and users were read anew");
-                let text = format!("{} read certificates and users anew", self.name);
-                self.tell(EventKind::CertificatesRenewed, text);
-                self.warn_of_expiry();
+        let (plan, errors) = running.reload_material();
+        let mut errors: Vec<_> = errors.iter().map(ToString::to_string).collect();
+        let mut outcome = Reload::Unchanged;
+        if plan != *running {
+            match self.apply_plan(plan).await {
+                Ok(()) => {
+                    outcome = Reload::Applied;
+                    tracing::info!("certificates and users were read anew");
+                    let text = format!("{} read certificates and users anew", self.name);
+                    self.tell(EventKind::CertificatesRenewed, text);
+                    self.warn_of_expiry();
+                }
+                Err(error) => errors.push(error.to_string()),
             }
-            Ok(_) if self.certificates_fault.lock().is_some() => {
+        }
+        let result = if errors.is_empty() { Ok(outcome) } else { Err(errors.join("\n")) };
+        match &result {
+            Ok(Reload::Unchanged) if self.certificates_fault.lock().is_some() => {
                 tracing::info!("the files of certificates and users are good again, and as before");
             }
             Ok(_) => {}
-            Err(faults) => log_each("the certificates and users in use stay", faults),
+            Err(errors) => log_each("the certificates and users in use stay", errors),
         }
         *self.certificates_fault.lock() = result.clone().err();
         result.unwrap_or(Reload::Refused)

@@ -856,12 +856,12 @@ fn files_are_read_again_each_once_and_all_faults_are_reported() {
         "client.key",
     ];
     assert_eq!(files, all);
-    assert_eq!(plan.reload_material().unwrap(), plan, "nothing has changed");
+    assert_eq!(plan.reload_material(), (plan.clone(), Vec::new()), "nothing has changed");
 
     for stem in ["b", "client"] {
         certs::write(&dir.0.path().join(stem), &["new.example.com"]);
     }
-    let new = plan.reload_material().unwrap();
+    let (new, _) = plan.reload_material();
     assert_ne!(new, plan);
     assert_eq!(new.digest, plan.digest);
     let rule = &new.rules[0];
@@ -879,7 +879,7 @@ fn files_are_read_again_each_once_and_all_faults_are_reported() {
 
     fs::write(dir.0.path().join("b.key"), "no key").unwrap();
     fs::remove_file(dir.0.path().join("ca.crl")).unwrap();
-    let faults = plan.reload_material().unwrap_err();
+    let (_, faults) = plan.reload_material();
     let reported: Vec<_> = faults.iter().map(ToString::to_string).collect();
     assert_eq!(reported.len(), 2, "{reported:?}");
     assert!(

@@ -7,10 +7,22 @@ use std::sync::Arc;
 use super::Diagnostics;
 use crate::base::time;
 use crate::cluster::transport::keyring::file::open_to_others;
+use crate::config::fault::Problem;
+use crate::config::plan::AdminPlan;
 use crate::net::tls::{
     Certificate, CertificateFiles, Expiring, ExpiringKind, FileRole, MaterialError,
     RevocationLists, Roots,
 };
+
+impl AdminPlan {
+    /// Reads `token_file` again. The current token stays if the file is invalid.
+    pub(in crate::config) fn reload_token(&mut self) -> Result<(), Problem> {
+        if let Some(file) = &self.token_file.0 {
+            self.token = Some(super::token(file)?);
+        }
+        Ok(())
+    }
+}
 
 impl Diagnostics<'_> {
     /// The key of `cert`: the one that is written, or else the one in the same file.

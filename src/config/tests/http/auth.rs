@@ -116,9 +116,9 @@ fn users_are_read_again_and_weak_hashes_are_pointed_out() {
     assert!(loaded.warnings[0].what.contains("1 of the 2 passwords"), "{:?}", loaded.warnings);
     let plan = loaded.plan;
     assert_eq!(plan.material_files(), [dir.path().join("weak")]);
-    assert_eq!(plan.reload_material().unwrap(), plan, "nothing has changed");
+    assert_eq!(plan.reload_material(), (plan.clone(), Vec::new()), "nothing has changed");
     fs::write(dir.path().join("weak"), USERS.replace("alice", "carol")).unwrap();
-    let new = plan.reload_material().unwrap();
+    let (new, _) = plan.reload_material();
     assert_ne!(new, plan);
     let http = new.rules[0].http.as_ref().unwrap();
     let users = |auth: &AuthPlan| match &auth.by {
@@ -129,7 +129,7 @@ fn users_are_read_again_and_weak_hashes_are_pointed_out() {
         [&http.options, &http.routes[0].options].map(|o| o.auth.clone().unwrap());
     assert!(users(&own) && Arc::ptr_eq(&own, &inherited), "one for all, as before");
     fs::write(dir.path().join("weak"), "carol\n").unwrap();
-    assert!(plan.reload_material().unwrap_err()[0].what.contains("weak:1: "));
+    assert!(plan.reload_material().1[0].what.contains("weak:1: "));
 }
 
 #[test]
