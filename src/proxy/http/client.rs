@@ -12,12 +12,12 @@ use crate::proxy::outcome::{Outcome, Reason, Side};
 use crate::proxy::refusal::Refusal;
 use crate::proxy::session_record::SessionRecord;
 
+use super::access;
 use super::exchange::{After, Exchange, Tries};
 use super::facts::ClientFacts;
 use super::h2;
 use super::own::Own;
 use super::record::RequestRecord;
-use super::reload::access;
 use super::reload::{LAST_REQUEST, Replacement, follow_reload, readmit, replacement};
 use super::request::{Read, Reader, Request};
 use super::rule::HttpRule;

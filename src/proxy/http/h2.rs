@@ -27,8 +27,9 @@ use crate::proxy::refusal::Refusal;
 use crate::proxy::rule::Rule;
 use crate::proxy::session_record::SessionRecord;
 
+use super::access;
 use super::facts::ClientFacts;
-use super::reload::{LAST_REQUEST, Revoked, access, follow_reload, readmit, replacement};
+use super::reload::{LAST_REQUEST, Revoked, follow_reload, readmit, replacement};
 use super::rule::HttpRule;
 use super::timer::Timer;
 use request::Ended;

@@ -20,7 +20,7 @@ pub struct Hidden {
 }
 
 /// One plan for each host with each path.
-pub(super) fn match_plans(plan: &RouteMatch) -> Result<Vec<MatchPlan>, HttpFault> {
+pub(crate) fn match_plans(plan: &RouteMatch) -> Result<Vec<MatchPlan>, HttpFault> {
     let hosts = plan.hosts.iter().map(|host| HostPattern::parse(host).map(Some));
     let hosts = or_any(hosts.collect::<Result<Vec<_>, _>>()?);
     let paths = or_any(plan.paths.iter().map(path_pattern).collect::<Result<Vec<_>, _>>()?);

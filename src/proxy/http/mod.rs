@@ -8,6 +8,7 @@
 //!
 //! A connection at rest holds no buffer and no future but its own.
 
+mod access;
 mod auth;
 mod bandwidth;
 mod call;
@@ -37,6 +38,8 @@ pub(super) use client::{ClientProtocol, HttpClient};
 pub(super) use facts::ClientFacts;
 pub use fault::HttpFault;
 pub use matches::Hidden;
+#[cfg(feature = "node")]
+pub(crate) use matches::match_plans;
 pub use rule::{HttpRule, Route, RouteParts};
 pub(super) use texts::RequestTexts;
 pub(super) use worker::HttpWorker;

@@ -1,7 +1,5 @@
 //! How a reload affects the clients that are already connected.
 
-pub(super) mod access;
-
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -55,14 +53,6 @@ pub(super) fn follow_reload(
         *rule = Arc::clone(next);
     }
     next.is_some()
-}
-
-#[cfg(feature = "node")]
-impl crate::proxy::http_plan::RouteMatch {
-    /// One plan for each combination of host and path.
-    pub(crate) fn plans(&self) -> Result<Vec<crate::http::route::MatchPlan>, super::HttpFault> {
-        super::matches::match_plans(self)
-    }
 }
 
 /// A rule that serves the last requests of a connection which another rule accepted.

@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use super::{Diagnostics, RuleContext};
 use crate::config::fault::quote;
 use crate::http::route::MatchPlan;
+use crate::proxy::http::match_plans;
 use crate::proxy::http_plan::{HttpPlan, RouteAction, RoutePlan};
 use crate::traffic::AccessPlan;
 
@@ -13,7 +14,7 @@ use crate::traffic::AccessPlan;
 pub(super) fn check(http: &HttpPlan, context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>) {
     let (mut route_of, mut plans) = (Vec::<usize>::new(), Vec::<MatchPlan>::new());
     for (index, route) in http.routes.iter().enumerate() {
-        plans.extend(route.matches.plans().unwrap_or_default());
+        plans.extend(match_plans(&route.matches).unwrap_or_default());
         route_of.resize(plans.len(), index);
     }
     let mut warned = HashSet::new();

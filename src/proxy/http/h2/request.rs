@@ -23,12 +23,12 @@ use crate::proxy::outcome::{Reason, Side};
 use crate::proxy::rule::Rule;
 use crate::proxy::session_record::SessionRecord;
 
+use super::super::access;
 use super::super::call::GrpcCall;
 use super::super::exchange::{After, Exchange, Tries};
 use super::super::facts::ClientFacts;
 use super::super::own::Own;
 use super::super::record::RequestRecord;
-use super::super::reload::access;
 use super::super::request::{Reader, Request};
 use super::super::rule::HttpRule;
 use super::super::timer::Timer;

@@ -10,15 +10,15 @@ use crate::net::MessageStream;
 use crate::proxy::outcome::{Outcome, Reason, Side};
 use crate::proxy::rule::{Rule, Snapshot};
 
-use super::super::facts::ClientFacts;
-use super::super::own::Own;
-use super::super::request::Request;
+use super::facts::ClientFacts;
+use super::own::Own;
+use super::request::Request;
 
 /// Replaces the planned response with a 403 if `rule` no longer admits the connection, or does not
 /// authorize the client for a redirect or fixed response.
 ///
 /// `sender` is the address of the proxy that sent a PROXY header.
-pub(in crate::proxy::http) fn enforce(
+pub(super) fn enforce(
     request: &mut Request,
     facts: &ClientFacts,
     sender: Option<IpAddr>,
@@ -33,7 +33,7 @@ pub(in crate::proxy::http) fn enforce(
 }
 
 /// The address of the socket's peer, if `rule` reads PROXY headers.
-pub(in crate::proxy::http) fn proxy_sender(rule: &Rule, stream: &MessageStream) -> Option<IpAddr> {
+pub(super) fn proxy_sender(rule: &Rule, stream: &MessageStream) -> Option<IpAddr> {
     rule.plan.proxy_from.as_ref()?;
     // The address is unavailable only after a reset. The unspecified address is never trusted.
     Some(
