@@ -65,23 +65,22 @@ impl Users {
 
     /// Applies the revocations in `text`, a new version of the file that has invalid lines.
     ///
-    /// Users that were removed, locked or given another hash are dropped, and none are added. A user
-    /// whose own line is invalid stays. Text without any valid line revokes nothing, because it is
-    /// probably not an htpasswd file.
+    /// A user stays only if the user's line is valid and has the same hash, and no users are added.
+    /// Text that has no valid line and names no current user revokes nothing, because it is probably
+    /// not an htpasswd file.
     #[must_use]
     pub fn without_revoked(&self, text: &str) -> Users {
         let mut unchanged: HashMap<String, bool> = HashMap::new();
-        let mut has_valid_line = false;
-        for (_, text) in entries(text) {
-            let Some((name, _)) = text.split_once(':') else { continue };
+        let mut is_htpasswd = false;
+        for (_, entry) in entries(text) {
+            let name = entry.split(':').next().unwrap_or_default();
+            let (current, parsed) = (self.get(name), parse_entry(&entry));
+            is_htpasswd |= current.is_some() || parsed.is_ok();
             let keep = unchanged.entry(name.to_owned()).or_insert(true);
-            if let Ok((_, hash)) = parse_entry(&text) {
-                has_valid_line = true;
-                *keep &= hash.as_ref() == self.get(name);
-            }
+            *keep &= parsed.is_ok_and(|(_, hash)| hash.as_ref() == current);
         }
         let mut remaining = self.clone();
-        if has_valid_line {
+        if is_htpasswd {
             remaining.users.retain(|(name, _)| unchanged.get(&**name) == Some(&true));
         }
         remaining
@@ -252,7 +251,17 @@ mod tests {
             Users::parse(&["a", "b", "c", "d", "e"].map(|n| format!("{n}:{SHA}\n")).concat());
         let (users, changed) = (users.unwrap(), SHA.replace("5en6", "6en6"));
         let left = users.without_revoked(&format!("a:{SHA}\nb:typo\nc:{changed}\nd:!\nf:{SHA}"));
-        assert_eq!(left.users.iter().map(|(name, _)| &**name).collect::<Vec<_>>(), ["a", "b"]);
+        assert_eq!(left.users.iter().map(|(name, _)| &**name).collect::<Vec<_>>(), ["a"]);
         assert_eq!(users.without_revoked("<html>\nerror: 404"), users);
+    }
+
+    #[test]
+    fn an_invalid_line_revokes_its_user_even_if_it_is_the_only_line() {
+        let users = Users::parse(&format!("alice:{SHA}")).unwrap();
+        for text in
+            ["alice:DISABLED", "alice:x", "alice:", "alice", "alice:*LK*", "alice:$y$j9T$a$b"]
+        {
+            assert_eq!(users.without_revoked(text).count(), 0, "{text}");
+        }
     }
 }

@@ -25,6 +25,7 @@ async fn a_removed_user_or_changed_password_applies_to_the_next_request() {
             (format!("# {alice}"), 401),
             (alice.replace("5en6", "6en6"), 401),
             (alice.replace(':', ":!"), 401),
+            ("alice:DISABLED\n".to_owned(), 401),
             // An invalid line does not delay the removal of another user.
             (format!("bob:{SECRET_HASH}\ncarol:plaintext\n"), 401),
             (format!("{alice}carol:plaintext\n"), 200),
