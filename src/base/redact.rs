@@ -11,33 +11,47 @@ use super::secrecy::{looks_secret, names_secret};
 /// Replaces a credential in a message.
 pub const MASK: &str = "***";
 
+/// The assumption about a value that decides where its userinfo ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Syntax {
+    /// URLs are probably valid. An `@` after a plausible authority belongs to the path or query.
+    Valid,
+    /// The scheme may be missing, and a password extends to the last `@`.
+    Malformed,
+}
+
 /// `value` with its userinfo and its secret parameters masked.
 pub fn redact(value: &str) -> Cow<'_, str> {
-    let value = mask(value.into(), userinfo(value));
+    let value = redact_userinfo(value, Syntax::Malformed);
     let parameters = secret_parameters(&value);
     mask(value, parameters.into_iter().map(|(_, secret)| secret))
 }
 
-/// `value` with its userinfo masked.
-pub fn redact_userinfo(value: &str) -> Cow<'_, str> {
-    mask(value.into(), userinfo(value))
+/// `value` with the userinfo of each URL masked.
+pub fn redact_userinfo(value: &str, syntax: Syntax) -> Cow<'_, str> {
+    mask(value.into(), userinfo(value, syntax))
 }
 
-/// The position of `user:password` or `token` in a URL, or of `user:password` in an address without
-/// a scheme. The range excludes the `@`.
-pub fn userinfo(value: &str) -> Option<Range<usize>> {
-    let end = value.rfind('@')?;
-    let before = &value[..end];
-    // A URL that was normalized as a file path has only one slash left.
-    let in_path = || before.find(":/").filter(|_| before.starts_with('/'));
-    let start = match before.find("://").or_else(in_path) {
-        Some(colon) => end - before[colon + 1..].trim_start_matches('/').len(),
-        None => 0,
-    };
-    let info = &before[start..];
-    let first_part = info.split(['/', '?', '#']).next().unwrap_or_default();
-    let is_token = start > 0 && !info.is_empty() && first_part == info;
-    (is_token || first_part.contains(':')).then_some(start..end)
+/// The positions of `user:password` or `token` in each URL of `value`, including URLs in a query. The
+/// ranges are in ascending order, do not overlap and exclude the `@`.
+pub fn userinfo(value: &str, syntax: Syntax) -> Vec<Range<usize>> {
+    let mut found: Vec<Range<usize>> = Vec::new();
+    let Some((first_at, last_at)) = value.find('@').zip(value.rfind('@')) else { return found };
+    let (head, before) = (&value[..first_at], &value[..last_at]);
+    let after_slashes = |colon: usize| last_at - before[colon + 1..].trim_start_matches('/').len();
+    let without_scheme = (syntax == Syntax::Malformed && !head.contains("://")).then(|| {
+        // A URL that was normalized as a file path has only one slash left.
+        before.find(":/").filter(|_| before.starts_with('/')).map_or(0, after_slashes)
+    });
+    let with_scheme = before.match_indices("://").map(|(colon, _)| after_slashes(colon));
+    for start in without_scheme.into_iter().chain(with_scheme) {
+        if found.last().is_some_and(|previous| start <= previous.end) {
+            continue;
+        }
+        let length = userinfo_length(&before[start..], start > 0, syntax);
+        found.extend(length.filter(|length| *length > 0).map(|length| start..start + length));
+    }
+    found
 }
 
 /// The start of the name and the position of the value of each `name=value` pair that may be a
@@ -62,6 +76,25 @@ pub fn echoes(text: &[u8], secret: &[u8]) -> bool {
     const MIN_PART: usize = 4;
     let length = secret.len().clamp(1, MIN_PART);
     secret.windows(length).any(|part| text.windows(length).any(|at| at.eq_ignore_ascii_case(part)))
+}
+
+/// The length of the userinfo in `text`, which runs from the start of an authority to the last `@`.
+fn userinfo_length(text: &str, has_scheme: bool, syntax: Syntax) -> Option<usize> {
+    let authority = text.split(['/', '?', '#']).next().unwrap_or_default();
+    if syntax == Syntax::Malformed && authority.contains(':') {
+        return Some(text.len());
+    }
+    // Without a scheme, `name@host` is an email address.
+    if !has_scheme {
+        return None;
+    }
+    if authority.len() == text.len() {
+        return Some(text.len());
+    }
+    // An unescaped delimiter in a password leaves something that is not a port.
+    let is_port = |port: &str| port.parse::<u16>().is_ok() || port.ends_with([']', '}']);
+    let is_cut = authority.rsplit_once(':').is_some_and(|(_, port)| !is_port(port));
+    authority.rfind('@').or(is_cut.then_some(text.len()))
 }
 
 /// Masks `secrets`, which must be in ascending order.
@@ -95,6 +128,20 @@ mod tests {
         }
         for value in ["", "@", "db:5432", "alice@example.com", "https://a/@b?c=d", "/a:b@c"] {
             assert_eq!(redact(value), value);
+        }
+    }
+
+    #[test]
+    fn the_userinfo_of_every_url_in_a_value_is_masked() {
+        for (value, masked) in [
+            ("https://sso/login?next=https://app:pw@db", "https://sso/login?next=https://***@db"),
+            ("https://token@sso/?next=https://app:pw@db", "https://***@sso/?next=https://***@db"),
+            ("https://token@host/a@b", "https://***@host/a@b"),
+            ("https://app:p/w@db", "https://***@db"),
+        ] {
+            for syntax in [Syntax::Valid, Syntax::Malformed] {
+                assert_eq!(redact_userinfo(value, syntax), masked, "{syntax:?}");
+            }
         }
     }
 }

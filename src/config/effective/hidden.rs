@@ -6,6 +6,7 @@
 use std::cell::RefCell;
 use std::collections::HashMap;
 
+use crate::base::redact::{Syntax, userinfo};
 use crate::base::secrecy::{looks_secret, names_scheme, names_secret};
 use crate::config::variables::{self, Environment};
 use crate::config::yaml::{Position, SpannedNode, Value};
@@ -116,18 +117,13 @@ impl Hidden {
 
     /// Hides the userinfo of each URL in `word`; a query may contain further URLs.
     fn in_userinfo(&self, word: &str) -> String {
-        let parts = word.split("://").enumerate().map(|(index, part)| {
-            let authority = part.split(['/', '?', '#']).next().unwrap_or_default();
-            // An unescaped delimiter in a password leaves something that is not a port.
-            let is_port = |port: &str| port.parse::<u16>().is_ok() || port.ends_with([']', '}']);
-            let is_cut = authority.rsplit_once(':').is_some_and(|(_, port)| !is_port(port));
-            let end = authority.rfind('@').or_else(|| part.rfind('@').filter(|_| is_cut));
-            match end.filter(|_| index > 0) {
-                Some(end) => self.hide_word(&part[..end]) + &part[end..],
-                None => part.to_owned(),
-            }
-        });
-        parts.collect::<Vec<_>>().join("://")
+        let (mut shown, mut copied) = (String::new(), 0);
+        for range in userinfo(word, Syntax::Valid) {
+            shown += &word[copied..range.start];
+            copied = range.end;
+            shown += &self.hide_word(&word[range]);
+        }
+        shown + &word[copied..]
     }
 
     fn in_query(&self, word: &str) -> String {

@@ -7,7 +7,7 @@ use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::Source;
-use crate::base::redact::{MASK, secret_parameters, userinfo};
+use crate::base::redact::{MASK, Syntax, secret_parameters, userinfo};
 use crate::base::secrecy::{looks_secret, names_secret};
 use crate::config::fault::Fault;
 use crate::config::yaml::{SpannedNode, Value};
@@ -99,7 +99,7 @@ impl Secrets {
     }
 
     fn collect_value(&mut self, value: &str, key: &str) {
-        if let Some(range) = userinfo(value) {
+        for range in userinfo(value, Syntax::Malformed) {
             self.add(&value[range.start..=range.end], format!("{MASK}@"));
             // A parser may stop at an unescaped delimiter, and quote only the part before it.
             let info = &value[range];

@@ -6,7 +6,7 @@ use std::io::Write;
 use std::time::Duration;
 
 use super::{Record, RequestDetails, TlsDetails};
-use crate::base::redact::redact_userinfo;
+use crate::base::redact::{Syntax, redact_userinfo};
 use crate::base::text::escape_controls;
 use crate::base::time;
 use crate::proxy::http::RequestTexts;
@@ -94,7 +94,7 @@ impl Display for JsonRequest<'_> {
              \"request_id\":{},\"user_agent\":{},\"referer\":{},\"first_byte_ms\":{},\
              \"protocol\":\"HTTP/{}\",\"grpc_status\":{}",
             json(some(texts.method())),
-            json(some(&redact_userinfo(texts.host()))),
+            json(some(&redact_userinfo(texts.host(), Syntax::Malformed))),
             json(some(&target(texts))),
             json(route.as_deref()),
             json(some(texts.request_id())),
@@ -122,7 +122,7 @@ impl Display for TextRequest<'_> {
             " method={} host={} path={} status={status} route={} request_id={} user_agent={} \
              referer={} first_byte_ms={} protocol=HTTP/{} grpc_status={}",
             Quoted(some(texts.method())),
-            Quoted(some(&redact_userinfo(texts.host()))),
+            Quoted(some(&redact_userinfo(texts.host(), Syntax::Malformed))),
             Quoted(some(&target(texts))),
             Quoted(route.as_deref()),
             Quoted(some(texts.request_id())),
@@ -195,18 +195,17 @@ fn json(text: Option<&str>) -> String {
 /// The request target. One that was rejected may be a complete URL with a password.
 fn target(texts: &RequestTexts) -> String {
     let target = texts.target();
-    if target.starts_with('/') { target } else { redact_userinfo(&target).into_owned() }
+    if target.starts_with('/') {
+        target
+    } else {
+        redact_userinfo(&target, Syntax::Malformed).into_owned()
+    }
 }
 
 /// The `Referer` without the userinfo that some clients leave in it (RFC 9110, section 10.1.3).
 fn referer(texts: &RequestTexts) -> Cow<'_, str> {
     let url = texts.referer();
-    let authority = url.find("://").map_or(0, |scheme| scheme + 3);
-    let end = url[authority..].find('/').map_or(url.len(), |path| authority + path);
-    match redact_userinfo(&url[..end]) {
-        Cow::Borrowed(_) => url.into(),
-        Cow::Owned(masked) => (masked + &url[end..]).into(),
-    }
+    redact_userinfo(url, if url.contains("://") { Syntax::Valid } else { Syntax::Malformed })
 }
 
 /// A text in quotes, or a dash.

@@ -3,7 +3,7 @@
 
 use tidegate::auth::{Credentials, Users};
 use tidegate::base::file_kind::FileKind;
-use tidegate::base::redact::{MASK, redact};
+use tidegate::base::redact::{MASK, Syntax, redact, redact_userinfo};
 
 /// Takes the value of an `Authorization` field, or a file.
 pub fn take(bytes: &[u8]) {
@@ -16,6 +16,8 @@ pub fn take(bytes: &[u8]) {
     let _ = FileKind::of(bytes);
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     let masked = redact(text);
+    assert!(masked == text || masked.contains(MASK));
+    let masked = redact_userinfo(text, Syntax::Valid);
     assert!(masked == text || masked.contains(MASK));
     match Users::parse(text) {
         Ok(users) => {
