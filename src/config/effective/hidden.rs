@@ -6,7 +6,7 @@
 use std::cell::RefCell;
 use std::collections::HashMap;
 
-use crate::base::redact::{Syntax, userinfo};
+use crate::base::redact::{Syntax, secret_parameters, userinfo};
 use crate::base::secrecy::{looks_secret, names_scheme, names_secret};
 use crate::config::variables::{self, Environment};
 use crate::config::yaml::{Position, SpannedNode, Value};
@@ -107,6 +107,14 @@ impl Hidden {
 
     /// `text` without the passwords and secret parameters of the URLs and paths in it.
     pub(super) fn in_url(&self, text: &str) -> String {
+        let is_scheme = |name: &str| {
+            !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c))
+        };
+        let is_url = text.split_once("://").is_some_and(|(scheme, _)| is_scheme(scheme));
+        // If the whole value may be one URL, its secrets may contain spaces and other delimiters.
+        if is_url || text.starts_with('/') || text.contains("${") {
+            return self.in_query(&self.in_userinfo(text));
+        }
         let is_delimiter = |c: char| c.is_whitespace() || "<>\"".contains(c);
         let words = text.split_inclusive(is_delimiter).map(|part| {
             let (word, delimiter) = part.split_at(part.trim_end_matches(is_delimiter).len());
@@ -135,11 +143,16 @@ impl Hidden {
         let mut shown = before.to_owned();
         for (count, part) in query.split('&').enumerate() {
             shown.push(if count == 0 { '?' } else { '&' });
-            match part.split_once('=') {
+            let secret = match part.split_once('=') {
                 Some((name, value)) if names_secret(name) || looks_secret(value) => {
-                    shown += &format!("{name}={}", self.hide_word(value));
+                    Some(name.len() + 1)
                 }
-                _ => shown += part,
+                // The parameter may contain another URL, or be followed by one.
+                _ => secret_parameters(part).first().map(|(_, secret)| secret.start),
+            };
+            match secret {
+                Some(start) => shown.extend([&part[..start], &*self.hide_word(&part[start..])]),
+                None => shown += part,
             }
         }
         shown
@@ -212,5 +225,17 @@ mod tests {
         assert_eq!(hidden.header("Authorization", "Bearer ${T}"), "Bearer ${T}");
         assert_eq!(hidden.header("Cookie", "b${T}b"), "(hidden 1)${T}(hidden 1)");
         assert_eq!(hidden.sent("AUTH ${T}\\r\\n"), "AUTH ${T}\\r\\n");
+    }
+
+    #[test]
+    fn secrets_that_contain_delimiters_are_hidden_completely() {
+        for (text, shown) in [
+            ("https://app:open sesame@db/", "https://hidden-1@db/"),
+            ("https://app:p<w@db/", "https://hidden-1@db/"),
+            ("/a?token=ab cd", "/a?token=hidden-1"),
+            ("/a?b=c https://d/?token=e", "/a?b=c https://d/?token=hidden-1"),
+        ] {
+            assert_eq!(Hidden::new(Named::new(), false).in_url(text), shown);
+        }
     }
 }
