@@ -3,8 +3,8 @@
 //! Any parser may quote its input, and a secret can be written under any key by mistake. So the
 //! secrets are collected from the whole document and masked in the finished messages.
 
-use std::cell::{OnceCell, RefCell};
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::cell::OnceCell;
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use super::Source;
 use crate::base::redact::{MASK, Syntax, secret_parameters, userinfo};
@@ -49,32 +49,46 @@ impl Redactor {
 
     pub(in crate::config) fn mask_in(&self, error: &mut Fault) {
         let secrets = self.secrets.get_or_init(|| Secrets::of(&self.source));
-        for text in [&mut error.field, &mut error.what, &mut error.remedy] {
-            *text = secrets.mask(text);
+        // Variables are not substituted in keys.
+        error.field = secrets.mask(&error.field, &|_| false);
+        let position = error.line.zip(error.column);
+        let is_near = |uses: &Uses| position.is_none_or(|position| uses.contains(&position));
+        for text in [&mut error.what, &mut error.remedy] {
+            *text = secrets.mask(text, &is_near);
         }
     }
 }
 
-/// The secrets of a configuration, in lower case, with their replacements.
+/// The line and column of each value that uses a variable, and of the keys and collections around it.
+type Uses = HashSet<(u64, u64)>;
+
+/// The secrets of a configuration, in lower case.
 #[derive(Default)]
-struct Secrets(HashMap<[u8; PREFIX], BTreeMap<String, String>>);
+struct Secrets {
+    /// Each secret with its replacement.
+    by_prefix: HashMap<[u8; PREFIX], BTreeMap<String, String>>,
+    /// Variable values that may also be ordinary words of a message. They are masked only where the
+    /// variable is used: elsewhere, a reader could infer the value from the missing word.
+    words: HashMap<String, Uses>,
+}
 
 impl Secrets {
     fn of(source: &Source) -> Secrets {
         let mut secrets = Secrets::default();
         // Syntax errors do not quote values.
         let Ok((mut tree, _)) = joined::parse(source.texts()) else { return secrets };
-        let used = RefCell::new(BTreeSet::new());
-        variables::fill(&mut tree, &|name| {
-            used.borrow_mut().insert(name.to_owned());
-            source.variable(name)
-        });
+        let mut used = BTreeMap::new();
+        find_uses(&tree, &mut Vec::new(), &mut used);
+        variables::fill(&mut tree, &|name| source.variable(name));
         secrets.collect(&tree, "");
-        for name in used.into_inner() {
+        for (name, uses) in used {
             let is_location = LOCATIONS.iter().any(|end| name.to_ascii_uppercase().ends_with(end));
             let value = source.variable(&name).filter(|_| names_secret(&name) && !is_location);
-            if let Some(value) = value {
-                secrets.add(value.to_string_lossy().trim(), format!("${{{name}}}"));
+            let Some(value) = value else { continue };
+            let value = value.to_string_lossy().trim().to_ascii_lowercase();
+            secrets.add(&value, format!("${{{name}}}"));
+            if value.bytes().all(|byte| byte.is_ascii_alphabetic()) {
+                secrets.words.entry(value).or_default().extend(uses);
             }
         }
         secrets
@@ -129,17 +143,18 @@ impl Secrets {
         let escaped: String = secret.chars().flat_map(char::escape_debug).collect();
         for form in [secret, &escaped].map(str::to_ascii_lowercase) {
             if let Some(prefix) = form.as_bytes().first_chunk() {
-                self.0.entry(*prefix).or_default().insert(form, replacement.clone());
+                self.by_prefix.entry(*prefix).or_default().insert(form, replacement.clone());
             }
         }
     }
 
-    fn mask(&self, message: &str) -> String {
+    /// `is_near` decides whether the message concerns one of the uses of a variable.
+    fn mask(&self, message: &str, is_near: &dyn Fn(&Uses) -> bool) -> String {
         let lower = message.to_ascii_lowercase();
         let (mut masked, mut copied) = (String::new(), 0);
         for (start, _) in message.char_indices() {
             if start >= copied
-                && let Some((length, replacement)) = self.longest_at(&lower[start..])
+                && let Some((length, replacement)) = self.longest_at(&lower[start..], is_near)
             {
                 masked.extend([&message[copied..start], replacement]);
                 copied = start + length;
@@ -150,14 +165,39 @@ impl Secrets {
 
     /// The length and the replacement of the secret that `text` starts with. A long value is quoted
     /// only in part, followed by an ellipsis.
-    fn longest_at(&self, text: &str) -> Option<(usize, &str)> {
-        let candidates = self.0.get(text.as_bytes().first_chunk::<PREFIX>()?)?;
+    fn longest_at(&self, text: &str, is_near: &dyn Fn(&Uses) -> bool) -> Option<(usize, &str)> {
+        let candidates = self.by_prefix.get(text.as_bytes().first_chunk::<PREFIX>()?)?;
         let matches = candidates.iter().filter_map(|(secret, replacement)| {
             let same = text.chars().zip(secret.chars()).take_while(|(a, b)| a == b);
             let length: usize = same.map(|(character, _)| character.len_utf8()).sum();
             let is_match = length == secret.len() || text[length..].starts_with('…');
-            is_match.then_some((length, replacement.as_str()))
+            let applies = is_match && self.words.get(secret).is_none_or(is_near);
+            applies.then_some((length, replacement.as_str()))
         });
         matches.max_by_key(|(length, _)| *length)
     }
+}
+
+/// Records the uses of each variable in `node`. `around` contains the positions that lead to `node`.
+fn find_uses(node: &SpannedNode, around: &mut Vec<(u64, u64)>, used: &mut BTreeMap<String, Uses>) {
+    around.push((node.position.line, node.position.column));
+    match &node.value {
+        Value::Scalar { text, .. } => {
+            let mut rest = text.as_str();
+            while let Some(variable) = variables::first(rest) {
+                used.entry(variable.name.to_owned()).or_default().extend(around.iter().copied());
+                rest = variable.after;
+            }
+        }
+        Value::List(items) => items.iter().for_each(|item| find_uses(item, around, used)),
+        Value::Map(pairs) => {
+            for (key, value) in pairs {
+                around.push((key.position.line, key.position.column));
+                find_uses(value, around, used);
+                around.pop();
+            }
+        }
+        Value::Null | Value::Unfilled(_) => {}
+    }
+    around.pop();
 }

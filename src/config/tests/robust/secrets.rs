@@ -86,3 +86,12 @@ fn a_variable_with_a_secret_name_is_shown_by_its_name() {
     let printed = messages(&text("TOKEN_FILE"), ("TOKEN_FILE", "/run/token"));
     assert!(printed.contains("/run/token cannot be read"), "{printed}");
 }
+
+#[test]
+fn a_variable_whose_value_is_a_word_is_masked_only_where_it_is_used() {
+    let text = "rules: [{ listen: 8080, protocol: http, backends: [\"b:1\"], \
+                auth: { forward: \"${AUTH_SERVICE}\" }, connect_timeout: auth }]";
+    let printed = messages(text, ("AUTH_SERVICE", "auth"));
+    assert!(printed.contains("rules[0].auth.forward: `${AUTH_SERVICE}`"), "{printed}");
+    assert!(printed.contains("rules[0].connect_timeout: `auth`"), "{printed}");
+}
