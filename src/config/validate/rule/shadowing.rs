@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use super::{Diagnostics, RuleContext};
 use crate::config::fault::quote;
-use crate::http::route::MatchPlan;
+use crate::http::route::{MatchPlan, PathPattern};
 use crate::proxy::http::match_plans;
 use crate::proxy::http_plan::{HttpPlan, RouteAction, RoutePlan};
 use crate::traffic::AccessPlan;
@@ -29,7 +29,16 @@ pub(super) fn check(http: &HttpPlan, context: RuleContext<'_>, diagnostics: &mut
     for (shadowed, winner) in MatchPlan::shadowed_by_host(&plans) {
         let Some(host) = &plans[winner].host else { continue };
         let why = format!("for the host `{host}`, because hosts are compared before paths");
-        warn(shadowed, winner, why, format!("add a copy of this route with `host: \"{host}\"`"));
+        let path = match (&plans[shadowed].path, &plans[winner].path) {
+            (PathPattern::Any, PathPattern::Prefix(longer)) if !longer.is_empty() => Some(longer),
+            (PathPattern::Prefix(own), PathPattern::Prefix(longer)) if longer.len() > own.len() => {
+                Some(longer)
+            }
+            _ => None,
+        };
+        let path = path.map(|path| format!(" and `path_prefix: {path:?}`")).unwrap_or_default();
+        let hint = format!("add a copy of this route with `host: \"{host}\"`{path}");
+        warn(shadowed, winner, why, hint);
     }
     let route = |plan: usize| &http.routes[route_of[plan]];
     let is_weaker = |prefix, regex| bypasses(route(regex), route(prefix), http);

@@ -20,8 +20,12 @@ impl MatchPlan {
     /// host but a broader path or fewer conditions. A host that repeats the shadowed match is exempt.
     pub fn shadowed_by_host(plans: &[MatchPlan]) -> Vec<(usize, usize)> {
         let mut rivals: HashMap<_, Vec<usize>> = HashMap::new();
+        let mut prefixes: HashMap<_, Vec<usize>> = HashMap::new();
         for (index, plan) in plans.iter().enumerate() {
             for host in plan.host.iter().flat_map(broader_hosts) {
+                if matches!(plan.path, PathPattern::Prefix(_)) {
+                    prefixes.entry(host.clone()).or_default().push(index);
+                }
                 rivals.entry((host, place(&plan.path))).or_default().push(index);
             }
         }
@@ -32,6 +36,11 @@ impl MatchPlan {
             let winner = lists.flatten().take(MAX_CANDIDATES).find(|rival| {
                 let rival = &plans[**rival];
                 is_broader(rival, plan) && !declared.contains(&identity(&rival.host, plan))
+            });
+            let winner = winner.or_else(|| {
+                let mut candidates = prefixes.get(&plan.host)?.iter().take(MAX_CANDIDATES);
+                let scope = scope_at_any_depth(plan)?;
+                candidates.find(|rival| takes_subtree(&plans[**rival], plan, scope, &declared))
             });
             Some((index, *winner?))
         };
@@ -110,8 +119,7 @@ fn is_broader(rival: &MatchPlan, plan: &MatchPlan) -> bool {
         return false;
     }
     if rival.path == plan.path {
-        let fewer_methods = rival.methods.is_empty() && !plan.methods.is_empty();
-        return fewer_methods || rival.headers.len() < plan.headers.len();
+        return has_fewer_conditions(rival, plan);
     }
     match (&rival.path, &plan.path) {
         (PathPattern::Any | PathPattern::Prefix(_), _) => true,
@@ -123,6 +131,42 @@ fn is_broader(rival: &MatchPlan, plan: &MatchPlan) -> bool {
         }
         _ => false,
     }
+}
+
+/// The path below which `plan` selects requests at any depth, by an expression, a method or a header.
+fn scope_at_any_depth(plan: &MatchPlan) -> Option<&str> {
+    match &plan.path {
+        PathPattern::Regex(regex) => open_scope(regex.0.as_str()),
+        PathPattern::Exact(_) => None,
+        _ if plan.methods.is_empty() && plan.headers.is_empty() => None,
+        path => place(path),
+    }
+}
+
+/// Whether the prefix of `rival` lies below `scope` and takes the requests there from `plan`.
+fn takes_subtree<'p>(
+    rival: &'p MatchPlan,
+    plan: &'p MatchPlan,
+    scope: &str,
+    declared: &HashSet<Identity<'p>>,
+) -> bool {
+    let Some(below) = place(&rival.path).and_then(|prefix| prefix.strip_prefix(scope)) else {
+        return false;
+    };
+    if !overlaps(rival, plan) {
+        return false;
+    }
+    if matches!(plan.path, PathPattern::Regex(_)) {
+        return !declared.contains(&identity(&rival.host, plan));
+    }
+    // A longer prefix has precedence over conditions, so a copy must repeat the prefix too.
+    let copy = (&rival.host, rival.path.signed(), &plan.methods[..], &plan.headers[..]);
+    below.starts_with('/') && has_fewer_conditions(rival, plan) && !declared.contains(&copy)
+}
+
+fn has_fewer_conditions(rival: &MatchPlan, plan: &MatchPlan) -> bool {
+    let fewer_methods = rival.methods.is_empty() && !plan.methods.is_empty();
+    fewer_methods || rival.headers.len() < plan.headers.len()
 }
 
 /// Whether a request can satisfy the methods and headers of both.

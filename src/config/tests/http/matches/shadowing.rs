@@ -73,3 +73,23 @@ fn route_authorization_that_denies_nobody_is_reported() {
     let found = warnings.iter().find(|warning| warning.field == "rules[0].routes[0].authorization");
     assert!(found.is_some_and(|warning| warning.what.contains("denies nobody")), "{warnings:?}");
 }
+
+#[test]
+fn a_host_prefix_shadows_a_route_that_matches_at_any_depth() {
+    let served = "host: a.example, path_prefix: /app/v1";
+    for (blocked, copy) in [
+        ("path_regex: '/\\.git'", "path_regex: '/\\.git'"),
+        ("path_regex: '^/app/.*/keys'", "path_regex: '^/app/.*/keys'"),
+        ("method: DELETE", "path_prefix: /app/v1, method: DELETE"),
+        ("path_prefix: /app, method: DELETE", "path_prefix: /app/v1, method: DELETE"),
+    ] {
+        let found = warnings(blocked, served, "");
+        let [warning] = &*found else { panic!("{blocked}: {found:?}") };
+        assert!(warning.contains("is shadowed by routes[1]"), "{warning}");
+        let copy = format!("{{ match: {{ host: a.example, {copy} }}, respond: 403 }}");
+        assert_eq!(warnings(blocked, served, &copy), [""; 0], "{blocked}");
+    }
+    for blocked in ["path_regex: '^/api/.*/keys'", "path_prefix: /ap, method: DELETE"] {
+        assert_eq!(warnings(blocked, served, ""), [""; 0], "{blocked}");
+    }
+}
