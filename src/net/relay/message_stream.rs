@@ -120,11 +120,6 @@ impl MessageStream {
         self.stream.socket()?.local_addr().ok()
     }
 
-    /// The address of the socket's peer.
-    pub(crate) fn peer_address(&self) -> Option<SocketAddr> {
-        self.stream.socket()?.peer_addr().ok()
-    }
-
     /// The TLS session of a connection that is not shared.
     pub(crate) fn tls_session(&self) -> Option<&Session> {
         match &self.stream {

@@ -1,8 +1,10 @@
 //! The step from an authenticated client to one that sends requests.
 
+use std::net::{IpAddr, Ipv4Addr};
+
 use crate::http::client::{Connection, Scheme};
 use crate::net::{HeaderVersion, MaybeTlsStream, MessageStream};
-use crate::proxy::http::{ClientFacts, ClientProtocol, HttpClient};
+use crate::proxy::http::{ClientFacts, ClientProtocol, HttpClient, ProxyFacts};
 use crate::proxy::session_record::SessionRecord;
 use crate::upstream::PrivateConnections;
 
@@ -17,7 +19,8 @@ impl Authenticated {
         let spoken = (protocol == ClientProtocol::Http2).then_some(&b"http/1.1"[..]);
         let header = |version| self.proxy_header(version, spoken);
         let headers = || [HeaderVersion::V1, HeaderVersion::V2].map(header);
-        let proxy_headers = sends_headers.then(|| Box::new(headers()));
+        let sender = record.rule.plan.proxy_from.is_some().then(|| self.socket_peer());
+        let proxy = ProxyFacts::new(sender, sends_headers.then(headers));
         let identity = self.identity().cloned().map(Box::new);
         // Its bandwidth is looked up for each request, for a proxy may send those of many clients.
         let Admitted { client: Client { peer, peeked, address, .. }, permit, .. } = self.admitted;
@@ -26,9 +29,16 @@ impl Authenticated {
         let connection =
             Connection { peer: address.ip(), scheme, port: record.listener.address.0.port() };
         let private = PrivateConnections::default();
-        let facts = ClientFacts { connection, identity, _permit: permit, proxy_headers, private };
+        let facts = ClientFacts { connection, identity, _permit: permit, proxy, private };
         let stream = MaybeTlsStream::over(peer.0.stream, session);
         HttpClient { stream: MessageStream::new(stream, peeked), facts, protocol }
+    }
+
+    /// The address of the socket's peer. After a reset it is the unspecified address, which is never
+    /// trusted.
+    fn socket_peer(&self) -> IpAddr {
+        let peer = self.admitted.client.peer.0.stream.peer_addr();
+        peer.map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.ip().to_canonical())
     }
 
     /// What the client speaks. By TLS it is what was agreed on there (RFC 9113, section 3.3).

@@ -4,9 +4,8 @@
 //! addresses are repeated for every request. Authorization by client certificate normally happens
 //! when a backend is selected, so routes without a backend are checked here.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
-use crate::net::MessageStream;
 use crate::proxy::outcome::{Outcome, Reason, Side};
 use crate::proxy::rule::{Rule, Snapshot};
 
@@ -16,29 +15,18 @@ use super::request::Request;
 
 /// Replaces the planned response with a 403 if `rule` no longer admits the connection, or does not
 /// authorize the client for a redirect or fixed response.
-///
-/// `sender` is the address of the proxy that sent a PROXY header.
 pub(super) fn enforce(
     request: &mut Request,
     facts: &ClientFacts,
-    sender: Option<IpAddr>,
     rule: &Rule,
     snapshot: &Snapshot,
 ) {
-    let checked = check_addresses(request, facts.connection.peer, sender, rule, snapshot)
-        .and_then(|()| check_local_response(request, facts, rule));
+    let checked =
+        check_addresses(request, facts.connection.peer, facts.proxy.sender(), rule, snapshot)
+            .and_then(|()| check_local_response(request, facts, rule));
     if let Err(reason) = checked {
         request.own = Some(Own::refuse_for(403, Outcome::new(reason, Side::Client)));
     }
-}
-
-/// The address of the socket's peer, if `rule` reads PROXY headers.
-pub(super) fn proxy_sender(rule: &Rule, stream: &MessageStream) -> Option<IpAddr> {
-    rule.plan.proxy_from.as_ref()?;
-    // The address is unavailable only after a reset. The unspecified address is never trusted.
-    Some(
-        stream.peer_address().map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.ip().to_canonical()),
-    )
 }
 
 fn check_addresses(

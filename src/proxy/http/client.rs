@@ -166,11 +166,11 @@ impl HttpClient {
                     };
                     let first = seen == 0;
                     let (used, read) = reader.read(bytes, &mut seen);
-                    (used, (first, read, next))
+                    (used, (first, read, next, snapshot))
                 });
                 match polled {
                     Poll::Pending => break,
-                    Poll::Ready(Ok(Some((_, Read::Request(mut request), next)))) => {
+                    Poll::Ready(Ok(Some((_, Read::Request(mut request), next, snapshot)))) => {
                         if request.is_hostless()
                             && let Some(came_to) = stream.local_address()
                         {
@@ -183,16 +183,13 @@ impl HttpClient {
                                 Err(revoked) => request.own = Some(revoked.response()),
                             }
                         }
-                        // Queried for each request, so that idle connections need not store it.
-                        let sender = access::proxy_sender(&session.rule, stream);
-                        let snapshot = session.listener.worker.snapshot.load();
-                        access::enforce(&mut request, facts, sender, &session.rule, &snapshot);
+                        access::enforce(&mut request, facts, &session.rule, &snapshot);
                         return Poll::Ready(Ok(Next::Request(request)));
                     }
-                    Poll::Ready(Ok(Some((_, Read::Http2, _)))) => {
+                    Poll::Ready(Ok(Some((_, Read::Http2, ..)))) => {
                         return Poll::Ready(Ok(Next::Http2));
                     }
-                    Poll::Ready(Ok(Some((first, Read::Partial, _)))) => {
+                    Poll::Ready(Ok(Some((first, Read::Partial, ..)))) => {
                         if first {
                             timer.set(time::now() + http.options.header_timeout);
                         }

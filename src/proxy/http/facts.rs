@@ -1,5 +1,7 @@
 //! What is known of a client before its first request, and holds for all of them.
 
+use std::net::IpAddr;
+
 use crate::base::Identity;
 use crate::http::client::Connection;
 use crate::net::HeaderVersion;
@@ -11,8 +13,7 @@ pub(in crate::proxy) struct ClientFacts {
     pub(in crate::proxy) connection: Connection,
     pub(in crate::proxy) identity: Option<Box<Identity>>,
     pub(in crate::proxy) _permit: Option<Box<Permit>>,
-    /// Of version 1 and 2, where a pool of the rule asks for them.
-    pub(in crate::proxy) proxy_headers: Option<Box<[Vec<u8>; 2]>>,
+    pub(in crate::proxy) proxy: ProxyFacts,
     /// Backend connections that only this client may use. They close when this is dropped.
     pub(in crate::proxy) private: PrivateConnections,
 }
@@ -24,6 +25,42 @@ impl ClientFacts {
 
     pub(super) fn proxy_header(&self, version: HeaderVersion) -> Vec<u8> {
         let index = usize::from(version == HeaderVersion::V2);
-        self.proxy_headers.as_ref().map(|headers| headers[index].clone()).unwrap_or_default()
+        self.proxy.0.as_ref().map(|proxy| proxy.headers[index].clone()).unwrap_or_default()
+    }
+}
+
+/// The PROXY protocol state of a connection. It is boxed because most rules need none.
+pub(in crate::proxy) struct ProxyFacts(Option<Box<ProxyState>>);
+
+struct ProxyState {
+    sender: Option<IpAddr>,
+    headers: [Vec<u8>; 2],
+}
+
+impl ProxyFacts {
+    /// `headers` are the version 1 and version 2 headers for backends, if a pool of the rule sends them.
+    pub(in crate::proxy) fn new(sender: Option<IpAddr>, headers: Option<[Vec<u8>; 2]>) -> Self {
+        let is_needed = sender.is_some() || headers.is_some();
+        let state = || Box::new(ProxyState { sender, headers: headers.unwrap_or_default() });
+        ProxyFacts(is_needed.then(state))
+    }
+
+    /// The address of the proxy that sent the connection's PROXY header.
+    pub(super) fn sender(&self) -> Option<IpAddr> {
+        self.0.as_ref()?.sender
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_proxy_sender_is_stored_without_cost_to_other_connections() {
+        let sender = Some(IpAddr::from([192, 0, 2, 1]));
+        assert_eq!(ProxyFacts::new(sender, None).sender(), sender);
+        assert_eq!(ProxyFacts::new(None, Some([vec![1], vec![2]])).sender(), None);
+        assert!(ProxyFacts::new(None, None).0.is_none());
+        assert_eq!(size_of::<ProxyFacts>(), size_of::<usize>());
     }
 }

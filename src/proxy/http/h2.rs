@@ -7,7 +7,6 @@
 //! ```
 
 use std::future::poll_fn;
-use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -27,7 +26,6 @@ use crate::proxy::refusal::Refusal;
 use crate::proxy::rule::Rule;
 use crate::proxy::session_record::SessionRecord;
 
-use super::access;
 use super::facts::ClientFacts;
 use super::reload::{LAST_REQUEST, Revoked, follow_reload, readmit, replacement};
 use super::rule::HttpRule;
@@ -63,8 +61,6 @@ struct Served<'c> {
     facts: &'c ClientFacts,
     rule: Arc<Rule>,
     http: Arc<HttpRule>,
-    /// The proxy that sent the connection's PROXY header.
-    proxy_sender: Option<IpAddr>,
     /// Whether `rule` replaced the rule that accepted the connection.
     replaced: bool,
     /// Set once the connection may send no more requests.
@@ -89,7 +85,6 @@ pub(super) async fn serve(
     session: &SessionRecord,
     http: Arc<HttpRule>,
 ) -> Result<Outcome, Refusal> {
-    let proxy_sender = access::proxy_sender(&session.rule, &stream);
     let Some((stream, ahead)) = stream.into_connection() else {
         return Ok(Outcome::new(Reason::ClientGone, Side::Client));
     };
@@ -102,15 +97,8 @@ pub(super) async fn serve(
         Err(outcome) => outcome,
         Ok(connection) => {
             let rule = Arc::clone(&session.rule);
-            let served = Served {
-                session,
-                facts: &facts,
-                rule,
-                http,
-                proxy_sender,
-                replaced: false,
-                revoked: None,
-            };
+            let served =
+                Served { session, facts: &facts, rule, http, replaced: false, revoked: None };
             served.run(connection, &link, &mut timer).await
         }
     };

@@ -35,7 +35,7 @@ mod worker;
 
 pub use auth::{Authenticator, PasswordThreads};
 pub(super) use client::{ClientProtocol, HttpClient};
-pub(super) use facts::ClientFacts;
+pub(super) use facts::{ClientFacts, ProxyFacts};
 pub use fault::HttpFault;
 pub use matches::Hidden;
 #[cfg(feature = "node")]

@@ -94,7 +94,7 @@ pub(super) fn take<'c>(
         };
     match served.revoked {
         Some(revoked) => request.own = Some(revoked.response()),
-        None => access::enforce(&mut request, facts, served.proxy_sender, &served.rule, &snapshot),
+        None => access::enforce(&mut request, facts, &served.rule, &snapshot),
     }
     request.websocket = websocket.map(|websocket| websocket.accept.into());
     let is_head = parts.method == ::http::Method::HEAD;
