@@ -32,13 +32,8 @@ impl Page {
         }
     }
 
-    /// Renders the page without a search query.
-    pub(super) fn html(self) -> String {
-        self.html_for(None)
-    }
-
     /// Renders the page. `query` is the text that the reader searched for.
-    pub(super) fn html_for(self, query: Option<&str>) -> String {
+    pub(super) fn html(self, query: Option<&str>) -> String {
         match self {
             Page::Contents => {
                 let body = markdown::render(&navigation::contents());

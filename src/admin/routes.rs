@@ -132,7 +132,9 @@ pub async fn handle(request: Authorized, body: &[u8], api: &dyn NodeApi) -> Http
     let Authorized { route, query, headers, read_only, session } = request;
     match route {
         Route::Index => page_with(respond(StatusCode::OK, HTML, ""), assets::INDEX),
-        Route::Manual(page) => page_with(respond(StatusCode::OK, HTML, ""), page.html()),
+        Route::Manual(page) => {
+            page_with(respond(StatusCode::OK, HTML, ""), page.html(query.get("q")))
+        }
         Route::Asset(kind, text) => respond(StatusCode::OK, kind, text),
         Route::Session => {
             let change = session.as_ref().map(|session| &session.change);

@@ -4,7 +4,7 @@ use super::*;
 
 fn html(name: &str, query: Option<&str>) -> String {
     let page = Page::find(&format!("/docs/{name}"));
-    page.unwrap_or_else(|| panic!("no page `{name}`")).html_for(query)
+    page.unwrap_or_else(|| panic!("no page `{name}`")).html(query)
 }
 
 /// Whether `page` or `page#anchor` names a page and one of its headings.
