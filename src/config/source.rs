@@ -30,8 +30,8 @@ pub struct Source {
 }
 
 impl Source {
-    /// Has `read` read `texts`, and notes which variables it asks for. Their values are
-    /// needed to mask secrets in the errors of the draft, and in those that are found later.
+    /// Parses `texts` with `read`, and records the variables that it looks up. Their values are needed
+    /// to mask secrets in the errors of the draft, and in errors that are found later.
     pub(super) fn record(
         texts: Texts,
         environment: Environment<'_>,

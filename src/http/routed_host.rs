@@ -11,7 +11,7 @@ use super::forwarded;
 use super::message::{Field, RequestHead};
 
 /// The values to forward a request with, so that its backend sees only the routed host.
-pub struct RoutedHost<'b> {
+pub(crate) struct RoutedHost<'b> {
     /// The request's headers without `X-Forwarded-Host` and `Forwarded`.
     pub fields: Vec<Field<'b>>,
     /// The origin that the auth service evaluates.
@@ -22,7 +22,7 @@ pub struct RoutedHost<'b> {
 
 impl<'b> RoutedHost<'b> {
     /// Returns `None` if the request can be forwarded as it is.
-    pub fn of(
+    pub(crate) fn of(
         head: &RequestHead<'b>,
         origin: &Origin<'_>,
         mut disclosure: Disclosure,

@@ -74,7 +74,7 @@ async fn bad_files_change_nothing_and_are_reported_until_they_are_fixed() {
     let world = start(dir.path(), &backend).await;
     let good = fs::read(dir.path().join("a.key")).unwrap();
     for (bad, words) in
-        [("", "holds no key"), ("-----BEGIN ENCRYPTED PRIVATE KEY-----", "encrypted")]
+        [("", "contains no key"), ("-----BEGIN ENCRYPTED PRIVATE KEY-----", "encrypted")]
     {
         fs::write(dir.path().join("a.key"), bad).unwrap();
         assert_eq!(world.node.reload_certificates().await, Reload::Refused);

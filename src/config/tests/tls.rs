@@ -148,7 +148,7 @@ fn each_fault_of_tls_is_reported_at_its_key() {
         (".cert", "cannot be read", "{ cert: none.crt, key: a.key }"),
         (".key", "cannot be read", "{ cert: a.crt, key: none.key }"),
         (".key", "is not the key of", "{ cert: a.crt, key: other.key }"),
-        (".cert", "holds no certificate", "{ cert: empty, key: a.key }"),
+        (".cert", "contains no certificate", "{ cert: empty, key: a.key }"),
         (".ocsp", "is no OCSP response in DER", "{ cert: a.crt, key: a.key, ocsp: empty }"),
         (
             ".ocsp",
@@ -167,10 +167,10 @@ fn each_fault_of_tls_is_reported_at_its_key() {
             "is not the key",
             "{ certificates: [{ cert: a.crt, key: b.key }] }",
         ),
-        (".client_ca", "holds no certificate", "{ cert: a.crt, key: a.key, client_ca: empty }"),
+        (".client_ca", "contains no certificate", "{ cert: a.crt, key: a.key, client_ca: empty }"),
         (
             ".client_crl",
-            "holds no revocation list",
+            "contains no revocation list",
             "{ cert: a.crt, key: a.key, client_ca: ca.crt, client_crl: ca.crt }",
         ),
         (
@@ -886,5 +886,5 @@ fn files_are_read_again_each_once_and_all_faults_are_reported() {
         reported[0].contains("ca.crl cannot be read") || reported[1].contains("ca.crl"),
         "{reported:?}"
     );
-    assert!(reported.iter().any(|fault| fault.contains("b.key holds no key")), "{reported:?}");
+    assert!(reported.iter().any(|fault| fault.contains("b.key contains no key")), "{reported:?}");
 }

@@ -266,7 +266,7 @@ pub(super) fn all<T: From<Vec<u8>>>(
 ) -> Result<Vec<T>, MaterialError> {
     let found = items(which, path, &read(which, path)?)?;
     if found.is_empty() {
-        let what = format!("{} holds no {kind}", path.display());
+        let what = format!("{} contains no {kind}", path.display());
         let remedy = "write the path of a PEM file (text with BEGIN and END lines)";
         return Err(MaterialError::new(which, what, remedy));
     }
@@ -324,7 +324,7 @@ fn read_keys(path: &Path) -> Result<Vec<PrivateKeyDer<'static>>, MaterialError> 
     let found = items(FileRole::Key, path, &bytes)?;
     let keys: Vec<_> = found.into_iter().filter_map(|der| der.try_into().ok()).collect();
     if keys.is_empty() {
-        let what = format!("{shown} holds no key");
+        let what = format!("{shown} contains no key");
         let remedy = "write the path of a PEM file with a PKCS#8, PKCS#1 or SEC1 key";
         return Err(MaterialError::new(FileRole::Key, what, remedy));
     }

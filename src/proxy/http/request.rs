@@ -432,7 +432,7 @@ impl Reader<'_> {
             keep_alive: route.keeps_connections,
             disclosure,
             hidden_cookies: hidden,
-            edits: if origin.trusted { &route.trusted_edits } else { &*route.request_edits.edits },
+            edits: if origin.trusted { &route.trusted_edits } else { &route.request_edits.edits },
             values: &|out, place| {
                 // A name that is wrong goes to nobody.
                 let user = request.shown.as_deref().and_then(Shown::user);
@@ -445,8 +445,8 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// Applies the route's access list, and the rule's list to a client behind a trusted proxy. The
-    /// peer's own address is checked against the rule's list before a request gets here.
+    /// Checks the route's access list, and the rule's list for a client behind a trusted proxy.
+    /// `access::enforce` checks the addresses of the connection itself.
     fn may_access(&self, origin: &Origin<'_>, route: &Route) -> bool {
         let client: IpAddr = origin.client;
         route.access.allows(client) && (!origin.trusted || self.rule.access.allows(client))

@@ -39,7 +39,7 @@ pub(super) fn error(role: FileRole, path: &Path, found: FileKind) -> Option<Mate
         (_, FileKind::EscapedPem) => "replace each `\\n` with a line break",
         _ => &format!("specify the PEM file that contains the {name}"),
     };
-    let what = format!("{} holds no {name}: it is {}", path.display(), describe(found));
+    let what = format!("{} contains no {name}: it is {}", path.display(), describe(found));
     Some(MaterialError::new(role, what, hint))
 }
 
