@@ -224,10 +224,14 @@ async fn what_each_backend_made_of_its_requests_is_counted_apart() {
         let mut client = Client::of(&proxy).await;
         client.ask("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\nabc").await;
     }
-    let backends = proxy.snapshot.current().rules[0].pool.snapshot().backends;
-    let counts = backends.iter().map(|backend| &backend.requests);
-    let found: Vec<_> = counts.map(|counts| (counts.by_class, counts.errors())).collect();
-    assert_eq!(found, [([0, 2, 0, 0, 0], 0), ([0, 0, 0, 0, 2], 2)]);
+    // A response is counted after it has been sent to the client.
+    until("each backend has two responses in its own class", || {
+        let backends = proxy.snapshot.current().rules[0].pool.snapshot().backends;
+        let counts = backends.iter().map(|backend| &backend.requests);
+        let found: Vec<_> = counts.map(|counts| (counts.by_class, counts.errors())).collect();
+        found == [([0, 2, 0, 0, 0], 0), ([0, 0, 0, 0, 2], 2)]
+    })
+    .await;
 }
 
 /// Whoever finds a reason in the metrics looks for it in the log.
