@@ -625,6 +625,20 @@ fn a_syslog_url_is_explained_although_its_directory_is_missing() {
 }
 
 #[test]
+fn a_password_in_an_access_log_url_is_not_printed() {
+    let dir = tempfile::tempdir().unwrap();
+    let file =
+        "access_log: https://app:sesame@logs/v1/push\nrules: [{ listen: 1, backends: [\"a:1\"] }]";
+    std::fs::write(dir.path().join("lb.yaml"), file).unwrap();
+    for command in ["check lb.yaml", "run lb.yaml"] {
+        let (code, stdout, stderr) = typed(command, dir.path(), "");
+        let output = stdout + &stderr;
+        assert_eq!(code, Some(1), "{command}: {output}");
+        assert!(output.contains("***@logs") && !output.contains("sesame"), "{command}: {output}");
+    }
+}
+
+#[test]
 fn a_first_file_may_be_printed_and_an_url_is_answered_by_what_to_type() {
     let dir = tempfile::tempdir().unwrap();
     let (code, file, error) = typed("init - --backend 127.0.0.1:1", dir.path(), "");

@@ -5,6 +5,7 @@
 
 use std::borrow::Cow;
 use std::ops::Range;
+use std::path::Path;
 
 use super::secrecy::{looks_secret, names_secret};
 
@@ -30,6 +31,14 @@ pub fn redact(value: &str) -> Cow<'_, str> {
 /// `value` with the userinfo of each URL masked.
 pub fn redact_userinfo(value: &str, syntax: Syntax) -> Cow<'_, str> {
     mask(value.into(), userinfo(value, syntax))
+}
+
+/// `path` for a message. A URL that was written in place of a file name has its userinfo masked.
+pub fn redact_path(path: &Path) -> String {
+    let path = path.to_string_lossy();
+    let (directory, url) = path.split_at(path.find(":/").unwrap_or(path.len()));
+    // The leading slash selects the rule for a URL that was normalized as a path.
+    format!("{directory}{}", &redact_userinfo(&format!("/{url}"), Syntax::Malformed)[1..])
 }
 
 /// The positions of `user:password` or `token` in each URL of `value`, including URLs in a query. The

@@ -7,6 +7,7 @@ use std::process::ExitCode;
 
 use super::run::print_failure;
 use super::user::take_rights;
+use crate::base::redact::redact_path;
 use crate::config::{self, Plan};
 use crate::net::may_write;
 use crate::proxy::AccessLogOutput;
@@ -53,7 +54,7 @@ pub fn check(path: &Path, user: Option<&str>) -> ExitCode {
 pub(super) fn unwritable(plan: &Plan, user: Option<&str>) -> Vec<String> {
     let closed = |key: &str, path: &Path, at: &Path| {
         let user = user.filter(|_| at.exists() && !may_write(at))?;
-        let (path, at) = (path.display(), at.display());
+        let (path, at) = (redact_path(path), redact_path(at));
         Some(format!("{key}: `{user}` cannot write {path}; chown {user} {at}"))
     };
     let log = match plan.access_log.as_ref().map(|log| &log.output) {
@@ -73,13 +74,13 @@ pub(super) fn unwritable(plan: &Plan, user: Option<&str>) -> Vec<String> {
 /// Why nobody, whatever the rights, could open the access log `log` in `dir`.
 fn homeless(log: &Path, dir: &Path) -> Option<String> {
     if log.is_dir() {
-        let log = log.display();
+        let log = redact_path(log);
         return Some(format!("access_log.output: {log} is a directory; name a file in it"));
     }
     let missing = match fs::metadata(dir) {
         Ok(there) => !there.is_dir(),
         Err(error) => error.kind() != ErrorKind::PermissionDenied,
     };
-    let dir = Some(dir).filter(|dir| missing && *dir != Path::new(UNIT_LOGS))?.display();
+    let dir = redact_path(Some(dir).filter(|dir| missing && *dir != Path::new(UNIT_LOGS))?);
     Some(format!("access_log.output: there is no directory {dir}; `mkdir -p {dir}` makes it"))
 }

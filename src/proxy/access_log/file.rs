@@ -6,6 +6,8 @@ use std::os::fd::AsFd as _;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::Path;
 
+use crate::base::redact::redact_path;
+
 /// Opens `path` for appending. Errors name the path.
 pub(super) fn open(path: &Path) -> io::Result<File> {
     // Opening a named pipe for reading too avoids waiting for its reader, which would block startup,
@@ -19,7 +21,7 @@ pub(super) fn open(path: &Path) -> io::Result<File> {
             }
             _ => "",
         };
-        io::Error::new(error.kind(), format!("{}: {error}{hint}", path.display()))
+        io::Error::new(error.kind(), format!("{}: {error}{hint}", redact_path(path)))
     })
 }
 
