@@ -297,7 +297,7 @@ paths:
       operationId: streamOverview
       tags: [State]
       summary: Stream changes to the overview
-      description: The first message is an `Overview` with the current Unix time in `now`. Later messages contain only the changed fields, or chart data in `history`. If `since` is given, each `Event` is also sent, as a message named `happened`.
+      description: The first message is an `Overview` with the current Unix time in `now`. Later messages contain only the changed fields, or chart data in `history`, where `series.*.statuses` has one series per status class. If `since` is given, each `Event` is also sent, as a message named `happened`.
       parameters:
         - {$ref: '#/components/parameters/origin'}
         - {$ref: '#/components/parameters/since'}
@@ -1345,6 +1345,13 @@ components:
         down: {type: number, description: Bytes per second to clients.}
         backends_up: {type: integer}
         backends_total: {type: integer}
+        protocol: {type: [string, 'null'], enum: [http, tcp, null], description: Protocol of the rule.}
+        statuses: {$ref: '#/components/schemas/StatusRates'}
+
+    StatusRates:
+      type: object
+      description: HTTP responses per second by status class, from `1xx` to `5xx`. Classes without responses are omitted.
+      additionalProperties: {type: number}
 
     OverviewBackend:
       type: object
@@ -1364,6 +1371,11 @@ components:
         limit: {type: [integer, 'null'], description: Concurrency limit on the queried node.}
         weight: {type: integer}
         backup: {type: boolean}
+        rate: {type: [number, 'null'], description: 'HTTP requests or TCP connections per second, including retries and failed connection attempts. Null if no node reports backend traffic.'}
+        errors: {type: [number, 'null'], description: Failed requests and failed connection attempts per second.}
+        p50: {type: [number, 'null'], description: Time to the response headers in milliseconds. Null without requests.}
+        p99: {type: [number, 'null'], description: Time to the response headers in milliseconds. Null without requests.}
+        statuses: {$ref: '#/components/schemas/StatusRates', description: A request without a response counts as `5xx`.}
 
     OverviewLimit:
       type: object
@@ -1397,6 +1409,10 @@ components:
         drift: {type: boolean, description: Whether most nodes run a different configuration.}
         drift_since: {type: [number, 'null']}
         version: {type: string}
+        request_rate: {type: [number, 'null'], description: 'HTTP requests per second. Like the fields below, null if the node did not respond.'}
+        connection_rate: {type: [number, 'null'], description: New connections per second to TCP rules.}
+        errors: {type: [number, 'null'], description: Failed requests and connections per second.}
+        metrics: {type: [string, 'null'], enum: [full, truncated, basic, null], description: '`truncated` means too many active backends to report. `basic` means an older version without backend traffic and status classes.'}
 
     OverviewCertificate:
       type: object
