@@ -32,6 +32,20 @@ fn the_kept_corpus_passes() {
     }
 }
 
+/// CI does not build the libFuzzer binaries, so this checks the little code that only they contain.
+#[test]
+fn every_target_has_a_libfuzzer_entry_point() {
+    let fuzz = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fuzz"));
+    let manifest = fs::read_to_string(fuzz.join(".package/Cargo.toml")).unwrap();
+    for (name, _) in targets::ALL {
+        let path = format!("fuzz_targets/{name}.rs");
+        assert!(manifest.contains(&format!("name = \"{name}\"\npath = \"../{path}\"")), "{name}");
+        let call = format!("|bytes: &[u8]| tidegate_fuzz::{name}::take(bytes)");
+        let expected = format!("#![no_main]\nlibfuzzer_sys::fuzz_target!({call});\n");
+        assert_eq!(fs::read_to_string(fuzz.join(path)).unwrap(), expected);
+    }
+}
+
 #[test]
 fn the_corpus_is_small() {
     let inputs = targets::ALL.iter().flat_map(|(name, _)| fs::read_dir(corpus(name)).unwrap());
