@@ -118,6 +118,18 @@ fn a_warning_does_not_repeat_a_credential() {
 }
 
 #[test]
+fn only_known_tokens_of_a_header_value_are_quoted() {
+    for value in ["k9%[Zq7secretpart]x", "k9$http_secretpart", "k9%REQ(secretpart)%"] {
+        let warning = only_warning(&header(value)).in_file("lb.yaml");
+        assert!(!warning.contains("secretpart"), "{warning}");
+    }
+    for value in ["%[src]", "$msec", "%cp"] {
+        let warning = only_warning(&header(value)).in_file("lb.yaml");
+        assert!(warning.contains(&format!("`{value}` looks like")), "{warning}");
+    }
+}
+
+#[test]
 fn log_destinations_of_other_proxies_are_not_silently_used_as_file_names() {
     let file = |output: &str| rule("") + &format!("access_log: {{ output: '{output}' }}");
     for output in [

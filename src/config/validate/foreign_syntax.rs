@@ -51,6 +51,9 @@ fn placeholder(text: &str, context: Context) -> Option<Problem> {
     let token = match shown.syntax {
         // This may be part of a credential that only looks like a variable.
         Syntax::CustomVariable if context == Context::Header => "a `$name` in the value".to_owned(),
+        _ if context == Context::Header && !placeholders::is_known(&text[shown.range.clone()]) => {
+            "part of the value".to_owned()
+        }
         _ => quote(&text[shown.range.clone()]),
     };
     let what = format!("{token} looks like {}, but is used literally", shown.syntax.description());

@@ -127,6 +127,13 @@ pub(in crate::config) fn nginx_equivalent(name: &str) -> Option<&'static str> {
     is_lowercase(name).then(|| equivalent(&format!("${name}")))?
 }
 
+/// Whether all of `token` is a listed name, so that it cannot contain part of a credential.
+pub(super) fn is_known(token: &str) -> bool {
+    equivalent(token).is_some()
+        || token.strip_prefix('$').is_some_and(|name| is_listed(name, NGINX_NAMES, ""))
+        || token.strip_prefix('%').is_some_and(|name| is_listed(name, HAPROXY_NAMES, ""))
+}
+
 /// The length and syntax of a placeholder at the start of a text.
 type Match = Option<(usize, Syntax)>;
 
