@@ -121,6 +121,9 @@ fn value(
         (None, None) => Err(Problem::new(
             format!("the variable `{name}` is not set"),
             match nginx_equivalent(name) {
+                Some("{query}") => "set it where tidegate starts; for the nginx variable, write \
+                                    `{query}` in a redirect or header value (it includes the `?`)"
+                    .to_owned(),
                 Some(ours) => format!(
                     "set it where tidegate starts; for the nginx variable, write `{ours}` in a \
                      redirect or header value"

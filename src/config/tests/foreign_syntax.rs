@@ -130,6 +130,16 @@ fn only_known_tokens_of_a_header_value_are_quoted() {
 }
 
 #[test]
+fn the_query_hint_mentions_the_leading_question_mark() {
+    for value in ["$args", "$query_string", "%[query]", "q $args"] {
+        let hint = only_warning(&header(value)).remedy;
+        assert!(hint.contains("`{query}` includes the leading `?`"), "{hint}");
+    }
+    assert_eq!(only_warning(&header("$is_args$args")).remedy, "write `{query}` in quotes");
+    assert_eq!(only_warning(&header("$uri?$args")).remedy, "write `{path}?{query}` in quotes");
+}
+
+#[test]
 fn log_destinations_of_other_proxies_are_not_silently_used_as_file_names() {
     let file = |output: &str| rule("") + &format!("access_log: {{ output: '{output}' }}");
     for output in [

@@ -111,13 +111,22 @@ fn replacement(text: &str, found: &[Placeholder], context: Context) -> Option<St
     };
     let is_printable =
         fixed.len() <= 200 && fixed.bytes().all(|byte| (b' '..=b'~').contains(&byte));
+    // Directly after a `?`, `{query}` adds no separator, so it is an exact equivalent there.
+    let adds_separator = found.iter().any(|one| {
+        placeholders::is_bare_query(&text[one.range.clone()])
+            && !text[..one.range.start].ends_with('?')
+    });
+    let note = match adds_separator {
+        true => "; unlike the original, `{query}` includes the leading `?` (`&` after a parameter)",
+        false => "",
+    };
     if is_printable && !may_be_secret {
-        return Some(format!("write `{fixed}` in quotes"));
+        return Some(format!("write `{fixed}` in quotes{note}"));
     }
     let pairs = found.iter().take(MAX_LISTED).map(|one| {
         format!("{} with `{}`", quote(&text[one.range.clone()]), one.equivalent.unwrap_or_default())
     });
-    Some(format!("replace {}", pairs.collect::<Vec<_>>().join(", ")))
+    Some(format!("replace {}{note}", pairs.collect::<Vec<_>>().join(", ")))
 }
 
 fn is_valid_template(text: &str, context: Context) -> bool {

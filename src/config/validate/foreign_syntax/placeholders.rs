@@ -134,6 +134,11 @@ pub(super) fn is_known(token: &str) -> bool {
         || token.strip_prefix('%').is_some_and(|name| is_listed(name, HAPROXY_NAMES, ""))
 }
 
+/// Whether `token` expands to the query string without its leading `?`.
+pub(super) fn is_bare_query(token: &str) -> bool {
+    ["$args", "$query_string", "%[query]"].iter().any(|bare| bare.eq_ignore_ascii_case(token))
+}
+
 /// The length and syntax of a placeholder at the start of a text.
 type Match = Option<(usize, Syntax)>;
 
