@@ -140,6 +140,13 @@ fn the_query_hint_mentions_the_leading_question_mark() {
 }
 
 #[test]
+fn a_rejected_redirect_is_not_described_as_used_literally() {
+    let errors = bad(&route("redirect: '$request_uri'")).to_string();
+    assert!(errors.contains("an nginx variable, but is not supported"), "{errors}");
+    assert!(!errors.contains("used literally"), "{errors}");
+}
+
+#[test]
 fn log_destinations_of_other_proxies_are_not_silently_used_as_file_names() {
     let file = |output: &str| rule("") + &format!("access_log: {{ output: '{output}' }}");
     for output in [

@@ -21,9 +21,11 @@ const MAX_LISTED: usize = 8;
 pub(super) fn check(file: &Clean, diagnostics: &mut Diagnostics<'_>) {
     for_each_text(file, |value| {
         let Some(context) = context(&value) else { return };
-        let problem = placeholder(value.text, context).or_else(|| special_value(&value));
+        let is_rejected = context == Context::Redirect && !is_valid_template(value.text, context);
+        let problem =
+            placeholder(value.text, context, is_rejected).or_else(|| special_value(&value));
         let Some(problem) = problem else { return };
-        match context == Context::Redirect && !is_valid_template(value.text, context) {
+        match is_rejected {
             true => diagnostics.fault(value.field, problem.what, problem.remedy),
             false => diagnostics.warn(value.field, problem.what, problem.remedy),
         }
@@ -43,7 +45,7 @@ fn context(value: &TextValue<'_>) -> Option<Context> {
     })
 }
 
-fn placeholder(text: &str, context: Context) -> Option<Problem> {
+fn placeholder(text: &str, context: Context, is_rejected: bool) -> Option<Problem> {
     let found = placeholders::find(text, context);
     let first = found.first()?;
     // Report a placeholder that has no equivalent first: it decides how the value is fixed.
@@ -56,7 +58,8 @@ fn placeholder(text: &str, context: Context) -> Option<Problem> {
         }
         _ => quote(&text[shown.range.clone()]),
     };
-    let what = format!("{token} looks like {}, but is used literally", shown.syntax.description());
+    let effect = if is_rejected { "is not supported" } else { "is used literally" };
+    let what = format!("{token} looks like {}, but {effect}", shown.syntax.description());
     let hint = match (context, shown.syntax) {
         (_, Syntax::Capture) => {
             "regex captures are not supported; use `strip_prefix` and `rewrite_prefix` to change \
