@@ -6,17 +6,17 @@ use crate::admin::overview::joined::Answer;
 use crate::proxy::Rule;
 use crate::upstream::BackendStatus;
 
-/// The counters of every backend of `rule` that has had traffic, by pool.
+/// The counters of every backend of `rule`, by pool. Unused backends provide a zero baseline.
 pub(super) fn totals(rule: &Rule) -> impl Iterator<Item = (String, PoolTotals)> {
     let is_http = rule.http.is_some();
     rule.pools().chain(rule.authorities()).map(move |pool| {
         let backends = pool.snapshot().backends.into_iter();
-        let used = backends.filter_map(|backend| {
+        let resolved = backends.filter_map(|backend| {
             let totals = backend_totals(&backend, is_http);
-            let address = backend.address.filter(|_| totals.count > 0)?;
+            let address = backend.address?;
             Some((address.to_string(), totals))
         });
-        (pool.plan().rule.to_string(), used.collect())
+        (pool.plan().rule.to_string(), resolved.collect())
     })
 }
 

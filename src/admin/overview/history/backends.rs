@@ -53,13 +53,20 @@ struct Window {
 
 impl BackendHistory {
     /// Records the counters at the end of a step. Backends that are not listed are forgotten.
+    ///
+    /// Counters can survive the removal of a backend, so after the first step, the first sample of an
+    /// unknown address is only a baseline. List unused backends too, so that their baseline is zero.
     pub fn record(&mut self, pools: impl IntoIterator<Item = (String, PoolTotals)>) {
+        let is_first_step = self.steps == 0;
         self.steps = RECENT.min(self.steps + 1);
         let mut known = std::mem::take(&mut self.pools);
         for (pool, backends) in pools {
             let mut known = known.remove(&pool).unwrap_or_default();
             let windows = backends.into_iter().map(|(address, totals)| {
-                let mut window = known.remove(&address).unwrap_or_default();
+                let mut window = known.remove(&address).unwrap_or_else(|| Window {
+                    previous: if is_first_step { Totals::default() } else { totals.clone() },
+                    increases: VecDeque::new(),
+                });
                 if window.increases.len() == RECENT {
                     window.increases.pop_front();
                 }
@@ -156,5 +163,16 @@ mod tests {
         assert!(report.pools.contains_key("rule-000"));
         assert_eq!(serde_json::from_str::<BackendReport>(&json).unwrap(), report);
         assert!(!history.report(usize::MAX).truncated);
+    }
+
+    #[test]
+    fn a_re_added_backend_starts_from_a_baseline_and_a_new_one_from_zero() {
+        let mut history = BackendHistory::default();
+        history.record([pool("web", 6000)]);
+        history.record([]);
+        history.record([pool("web", 6000), pool("new", 0)]);
+        assert_eq!(rates(&history), []);
+        history.record([pool("web", 6060), pool("new", 60)]);
+        assert_eq!(rates(&history), [(10.0, 1.0, [0.0, 9.0, 0.0, 0.0, 1.0]); 2]);
     }
 }
