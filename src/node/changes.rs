@@ -46,6 +46,15 @@ impl Changes {
         Changes { rules, keys }
     }
 
+    /// The changes from `old` to `new` that take effect on a node that was started with `boot`.
+    /// Reverting a key that was waiting for a restart changes nothing.
+    pub(super) fn applied(boot: &Plan, old: &Plan, new: &Plan) -> Changes {
+        let (before, after) = (waiting_for_restart(boot, old), waiting_for_restart(boot, new));
+        let mut changes = Changes::between(old, new);
+        changes.keys.retain(|key| !before.contains(key) && !after.contains(key));
+        changes
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.rules.is_empty() && self.keys.is_empty()
     }
@@ -231,5 +240,15 @@ mod tests {
         let more = "workers: 2\nlog: { level: debug }\ntcp: { max_handshakes: 9 }\n";
         let keys = waiting_for_restart(&boot, &text(more, "10.0.0.3:9090"));
         assert_eq!(keys, ["workers", "cluster.peers"]);
+    }
+
+    #[test]
+    fn reverting_a_key_that_needs_a_restart_is_not_an_applied_change() {
+        let file = |more: &str| plan(&format!("rules:\n{}{more}", rule("a", 1, "")));
+        let (boot, edited) = (file("workers: 1\n"), file("workers: 2\n"));
+        assert!(Changes::applied(&boot, &boot, &edited).is_empty());
+        assert!(Changes::applied(&boot, &edited, &boot).is_empty());
+        let delayed = file("workers: 1\ndrain_delay: 5s\n");
+        assert_eq!(Changes::applied(&boot, &edited, &delayed).keys, ["drain_delay"]);
     }
 }

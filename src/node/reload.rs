@@ -86,14 +86,17 @@ impl Node {
         if !keys.is_empty() {
             tracing::warn!(keys = keys.join(", "), "changed keys that wait for a restart");
         }
-        let mut changes = Changes::between(&self.plan(), &plan);
-        changes.keys.retain(|key| !keys.contains(key));
+        let was_waiting = waiting_for_restart(&self.boot_plan, &self.plan());
+        let changes = Changes::applied(&self.boot_plan, &self.plan(), &plan);
         let digest = plan.digest.clone();
         match self.apply_plan(plan).await {
             Ok(()) => {
                 log_changes(&changes);
                 let what = match changes.rules.len() {
                     0 if !changes.keys.is_empty() => format!("{} changed", changes.keys.join(", ")),
+                    0 if keys.is_empty() && !was_waiting.is_empty() => {
+                        format!("a restart is no longer needed for {}", was_waiting.join(", "))
+                    }
                     0 if keys.is_empty() => "files that it names changed".to_owned(),
                     0 => format!("a restart will apply {}", keys.join(", ")),
                     1..=MOST_TOLD => {
