@@ -18,9 +18,7 @@ impl Members {
     pub fn drifting_peers(&self) -> impl Iterator<Item = &Member> {
         let local = self.members.iter().find(|member| member.own);
         self.members.iter().filter(move |member| {
-            let gone = ["failed", "left"].contains(&&*member.state);
-            let known = !gone && !member.config_digest.is_empty();
-            known && local.is_some_and(|local| local.config_digest != member.config_digest)
+            local.is_some_and(|local| member.drifts_from(Some(local.config_digest.as_str())))
         })
     }
 }
@@ -56,4 +54,33 @@ pub struct Member {
     /// Whether another active member has the same name.
     #[serde(default)]
     pub duplicate_name: bool,
+}
+
+impl Member {
+    /// Whether this member is active and has reported a configuration digest other than `digest`.
+    pub(crate) fn drifts_from(&self, digest: Option<&str>) -> bool {
+        let gone = ["failed", "left"].contains(&&*self.state);
+        !gone && !self.config_digest.is_empty() && digest != Some(self.config_digest.as_str())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_active_member_with_another_digest_drifts() {
+        for (state, digest, expected) in [
+            ("alive", "b", true),
+            ("suspect", "b", true),
+            ("alive", "a", false),
+            ("alive", "", false),
+            ("failed", "b", false),
+            ("left", "b", false),
+        ] {
+            let member =
+                Member { state: state.into(), config_digest: digest.into(), ..Member::default() };
+            assert_eq!(member.drifts_from(Some("a")), expected, "{state} {digest}");
+        }
+    }
 }

@@ -20,10 +20,7 @@ pub fn members(view: &Members, width: Width) -> String {
     }
     let mut table = Table::new(&header);
     for member in &view.members {
-        // What one had that is gone is no drift.
-        let gone = ["failed", "left"].contains(&&*member.state);
-        let known = !member.config_digest.is_empty() && !gone;
-        let differs = known && own != Some(&member.config_digest);
+        let differs = member.drifts_from(own);
         let config = digest(&member.config_digest);
         let mut row = vec![
             if member.own { "*" } else { "" }.into(),
