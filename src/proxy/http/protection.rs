@@ -11,8 +11,6 @@ use crate::http::message::RequestHead;
 use crate::http::path::readings;
 use crate::http::route::{Alternative, Routed};
 use crate::proxy::auth_plan::{AuthMethod, AuthPlan};
-use crate::proxy::http_plan::{RouteAction, RoutePlan};
-use crate::traffic::AccessPlan;
 use crate::traffic::request_limits::RequestLimit;
 
 use super::rule::{Action, HttpRule, Route};
@@ -42,17 +40,8 @@ pub(super) fn is_ambiguous(
     })
 }
 
-/// Whether a route has a protection that another route of its rule may lack. This must cover
-/// every protection that [`is_stricter`] compares.
-pub(super) fn is_protected(route: &RoutePlan) -> bool {
-    matches!(route.action, RouteAction::Respond { status: 400.., .. })
-        || route.access != AccessPlan::default()
-        || route.authorization.is_some()
-        || route.options.auth.is_some()
-        || !route.rate_limits.is_empty()
-}
-
-/// Whether `other` enforces something on `client` that `matched` does not.
+/// Whether `other` enforces something on `client` that `matched` does not. A protection that is
+/// added here must also be added to `rule::is_protected`.
 fn is_stricter(other: &Route, matched: &Route, client: IpAddr) -> bool {
     if std::ptr::eq(other, matched) {
         return false;

@@ -30,7 +30,6 @@ use super::auth::Authenticator;
 use super::fault::HttpFault;
 use super::identity_headers::IdentityHeaders;
 use super::matches::{Hidden, hidden, match_plans, matches_delimiter};
-use super::protection::is_protected;
 use super::sticky::Sticky;
 use crate::http::{RequestCounts, RequestStats};
 
@@ -446,4 +445,14 @@ impl PrefixChange {
     pub(super) fn replace<'p>(&self, path: &'p str) -> Cow<'p, str> {
         path::replace_prefix(path, &self.strip, &self.with).unwrap_or(Cow::Borrowed(path))
     }
+}
+
+/// Whether a route has a protection that another route of its rule may lack. This must cover
+/// every protection that `protection::is_stricter` compares.
+fn is_protected(route: &RoutePlan) -> bool {
+    matches!(route.action, RouteAction::Respond { status: 400.., .. })
+        || route.access != AccessPlan::default()
+        || route.authorization.is_some()
+        || route.options.auth.is_some()
+        || !route.rate_limits.is_empty()
 }
