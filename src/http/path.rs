@@ -6,7 +6,7 @@
 //!
 //! The backend gets the path as the client wrote it. What two careful readers would understand
 //! differently is therefore refused: the backend might serve another path than the one that was
-//! permitted here. Differences that matter only for some routes are listed by [`readings`].
+//! permitted here. Differences that matter only for some routes are listed by `readings`.
 
 mod readings;
 
