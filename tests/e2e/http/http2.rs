@@ -88,7 +88,7 @@ fn the_example_speaks_http2_by_tls_and_in_the_clear() {
 #[test]
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
 fn load_is_no_flood() {
-    let Some(_turn) = turn(&[H2LOAD]) else { return };
+    let Some(_turn) = turn(&[H2LOAD, Need::IdleHost]) else { return };
     let site = Site::start();
     for url in [site.url("/"), format!("http://{}/", site.plain)] {
         let mut load = Command::new("h2load");
