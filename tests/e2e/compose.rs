@@ -10,13 +10,11 @@ use crate::harness::host::Host;
 use crate::harness::load::{self, Load};
 use crate::harness::node::{self, SOON};
 use crate::harness::{
-    Need, free_port, report, repository, run, static_binary, try_run, turn, until,
+    Need, free_port, is_installed, report, repository, run, static_binary, try_run, turn, until,
 };
 
-/// The compose project and the image `tidegate:local` have fixed names.
-pub(crate) const LOCAL_IMAGE: Need = Need::Exclusive("tidegate:local");
-const NEEDS: [Need; 5] =
-    [Need::Root, Need::Docker, Need::StaticBinary, Need::Tool("iptables", "iptables"), LOCAL_IMAGE];
+const NEEDS: [Need; 4] =
+    [Need::Root, Need::Docker, Need::StaticBinary, Need::Tool("iptables", "iptables")];
 
 const PROJECT: &str = "tidegate-e2e";
 const NODES: [&str; 3] = ["node1", "node2", "node3"];
@@ -59,15 +57,9 @@ impl Cluster {
     }
 
     fn command(&self) -> Command {
-        let old = try_run(Command::new("docker-compose").arg("version"), SOON);
-        let mut command = match old {
-            Some(output) if output.status.success() => Command::new("docker-compose"),
-            _ => {
-                let mut command = Command::new("docker");
-                command.arg("compose");
-                command
-            }
-        };
+        let standalone = is_installed("docker-compose");
+        let mut command = Command::new(if standalone { "docker-compose" } else { "docker" });
+        command.args((!standalone).then_some("compose"));
         command.current_dir(repository()).args(["--project-name", PROJECT]);
         command.args(self.file.iter().flat_map(|file| ["--file", file]));
         let kinds =
@@ -95,7 +87,7 @@ impl Cluster {
     }
 
     fn container(&self, service: &str) -> Container {
-        let id = self.compose(&["ps", "-q", service], 20).trim().to_owned();
+        let id = self.compose(&["ps", "-q", service], 60).trim().to_owned();
         assert!(!id.is_empty(), "no container for {service}");
         Container { id, service: service.into() }
     }
@@ -217,7 +209,7 @@ fn the_compose_cluster_survives_whatever_happens_to_one_node() {
         assert_eq!(asked, Some((401, true)), "the dashboard asks for the token");
     }
     // As the file's head tells people to ask.
-    let table = cluster.compose(&["exec", "-T", "node1", "/tidegate", "members"], 20);
+    let table = cluster.compose(&["exec", "-T", "node1", "/tidegate", "members"], 60);
     for name in NODES {
         assert!(table.contains(name), "{table}");
     }

@@ -13,7 +13,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tidegate::node::keys;
 
-use crate::compose::{LOCAL_IMAGE, image};
+use crate::compose::image;
 use crate::harness::node::{SOON, get};
 use crate::harness::server::{directory, text};
 use crate::harness::{Need, load, report, repository, run, turn, until};
@@ -148,7 +148,7 @@ fn configuration() -> String {
 #[test]
 #[ignore = "needs docker, root and a static binary: run with cargo test --test e2e -- --ignored"]
 fn pods_find_each_other_by_one_name_whatever_their_addresses() {
-    let Some(_turn) = turn(&[Need::Root, Need::Docker, Need::StaticBinary, LOCAL_IMAGE]) else {
+    let Some(_turn) = turn(&[Need::Root, Need::Docker, Need::StaticBinary]) else {
         return;
     };
     let pods = Pods::new();

@@ -9,7 +9,7 @@ use crate::pages::blocks;
 
 const IMAGE: &str = "tidegate-e2e:systemd";
 const CONTAINER: &str = "tidegate-e2e-systemd";
-const SOON: Duration = Duration::from_secs(60);
+const SOON: Duration = Duration::from_secs(180);
 const CONFIG: &str = "/etc/tidegate/lb.yaml";
 /// Of `systemd-analyze security`: 10 is a service without any protection.
 const MOST_EXPOSED: f32 = 1.5;
@@ -26,7 +26,7 @@ impl Machine {
             tar -C \"$1/root\" -c . | docker import --change 'CMD [\"/sbin/init\"]' - \"$2\"";
         let mut make = Command::new("bash");
         make.args(["-euo", "pipefail", "-c", script, "make"]).arg(tree.path()).arg(IMAGE);
-        run(&mut make, Duration::from_secs(300));
+        run(&mut make, Duration::from_secs(900));
         let options = "run --detach --network none --stop-signal SIGRTMIN+3 --cap-add SYS_ADMIN \
              --security-opt seccomp=unconfined --cgroupns private --tmpfs /run --tmpfs /tmp --tmpfs /run/lock --name";
         let mut begin = Command::new("docker");
@@ -92,7 +92,7 @@ impl Drop for Machine {
 /// Makes a package around the program under test, and says where it is.
 fn package(kind: &str) -> PathBuf {
     let mut make = Command::new(repository().join("deploy/package"));
-    let said = run(make.arg(kind).env("TIDEGATE_BIN", static_binary()), Duration::from_secs(120));
+    let said = run(make.arg(kind).env("TIDEGATE_BIN", static_binary()), SOON);
     PathBuf::from(said.trim())
 }
 

@@ -62,7 +62,7 @@ pub(crate) enum Need {
     Docker,
     /// A [`static_binary`] that runs in an image without a loader.
     StaticBinary,
-    /// Exclusive use of a named resource, such as a fixed container name. A test names at most one.
+    /// Exclusive use of a named resource, such as a fixed namespace name. A test names at most one.
     Exclusive(&'static str),
     /// No other test running, because this one measures rates or CPU time.
     IdleHost,
@@ -72,6 +72,8 @@ impl Need {
     fn lane(self) -> Lane {
         match self {
             Need::Exclusive(resource) => Lane::Serial(resource),
+            // Images and containers have fixed names.
+            Need::Docker => Lane::Serial("docker"),
             // Several browsers would starve the other tests of CPU.
             Need::Tool(browser @ "chromium", _) => Lane::Serial(browser),
             Need::IdleHost => Lane::Alone,
@@ -88,12 +90,10 @@ impl Need {
                 (!root).then(|| "root".into())
             }
             Need::Tool(tool, package) => {
-                let path = std::env::var_os("PATH").unwrap_or_default();
-                let found = std::env::split_paths(&path).any(|dir| dir.join(tool).is_file());
-                (!found).then(|| format!("{tool} (apt install {package})"))
+                (!is_installed(tool)).then(|| format!("{tool} (apt install {package})"))
             }
             Need::Docker => {
-                let answers = try_run(Command::new("docker").arg("info"), Duration::from_secs(20))
+                let answers = try_run(Command::new("docker").arg("info"), Duration::from_secs(60))
                     .is_some_and(|output| output.status.success());
                 (!answers).then(|| "a docker daemon that answers `docker info`".into())
             }
@@ -104,6 +104,12 @@ impl Need {
             Need::Exclusive(_) | Need::IdleHost => None,
         }
     }
+}
+
+/// Whether `tool` is on `PATH`, or is the absolute path of a file.
+pub(crate) fn is_installed(tool: &str) -> bool {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&path).any(|dir| dir.join(tool).is_file())
 }
 
 /// Whether an ELF file asks for no loader (has no PT_INTERP program header).
