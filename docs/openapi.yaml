@@ -1146,7 +1146,7 @@ components:
       properties:
         limit: {type: string, description: Name of the limit.}
         counts: {type: string, description: '`connections`, `requests`, `connections at once`, `requests at once`, `upload` or `download`.'}
-        by: {type: string, description: '`address`, `identity` or a header name.'}
+        by: {type: string, description: '`address`, `identity`, `user` or a header name.'}
         client: {type: string, description: The key. A header value that may be a credential is shortened to a prefix and a fingerprint.}
         refused_10s: {type: integer}
         refused_5m: {type: integer}

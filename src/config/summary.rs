@@ -101,7 +101,7 @@ fn rate_limits(rule: &RulePlan, rates: &WrittenRates) -> Vec<String> {
             route.rate_limits.iter().map(move |limit| (limit, place.clone()))
         });
         all.extend(of_rule.chain(of_routes).map(|(limit, place)| {
-            rate_limit(&limit.limit, rates, "request", limit.header.as_deref()) + &place
+            rate_limit(&limit.limit, rates, "request", limit.value_name()) + &place
         }));
     }
     all

@@ -299,7 +299,13 @@ mod tests {
                 max_keys: 64,
                 sharing: Sharing::default(),
             };
-            let plan = RequestLimitPlan { name: "all".into(), limit, header: None, told: false };
+            let plan = RequestLimitPlan {
+                name: "all".into(),
+                limit,
+                header: None,
+                per_user: false,
+                told: false,
+            };
             Arc::new(RequestLimit::new(plan, (1, 2), time::now(), |_| {}))
         }))
     }

@@ -15,8 +15,10 @@
 //! another limit refuses then, the next request of the key on this node takes the granted token; if
 //! none comes, it goes back to the owner.
 
+mod authorization_header;
 mod awaited;
 mod limit;
+mod per_user;
 mod refused;
 
 use std::sync::Arc;

@@ -28,5 +28,6 @@ mod shown_config;
 mod support;
 mod tickets;
 mod tls_modes;
+mod user_limits;
 mod waiting;
 mod world;

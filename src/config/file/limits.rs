@@ -129,6 +129,7 @@ pub(in crate::config) enum LimitKey {
     Client,
     Rule,
     Identity,
+    User,
     /// The value of the field of this name, which is in lower case.
     Header(String),
 }
@@ -139,6 +140,7 @@ impl From<String> for LimitKey {
         match text.as_str() {
             "rule" => LimitKey::Rule,
             "identity" => LimitKey::Identity,
+            "user" => LimitKey::User,
             other => match other.strip_prefix("header:") {
                 Some(name) => LimitKey::Header(name.to_ascii_lowercase()),
                 None => LimitKey::Client,
@@ -153,6 +155,7 @@ impl From<LimitKey> for String {
             LimitKey::Client => "client".to_owned(),
             LimitKey::Rule => "rule".to_owned(),
             LimitKey::Identity => "identity".to_owned(),
+            LimitKey::User => "user".to_owned(),
             LimitKey::Header(name) => format!("header:{name}"),
         }
     }

@@ -51,6 +51,7 @@ static LIMIT_KEYS: &[Word] = &[
     Now("client"),
     Now("rule"),
     Now("identity"),
+    Now("user"),
     Word::Prefix("header:", "\"header:NAME\"", field_name),
 ];
 

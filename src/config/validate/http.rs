@@ -8,6 +8,7 @@ mod pages;
 mod retries;
 mod route;
 mod sticky;
+mod user_limits;
 
 use std::iter;
 use std::sync::Arc;
@@ -120,6 +121,7 @@ pub(super) fn plan(
     let of_routes = routes.iter_mut().map(|route| &mut route.options);
     auth::reserve_headers(iter::once(&mut of_rule.options).chain(of_routes));
     of_rule.rate_limits = limits::rates(&rule.rate_limit, context, diagnostics);
+    user_limits::check(context, diagnostics);
     HttpPlan { routes, ..of_rule }
 }
 

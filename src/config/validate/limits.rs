@@ -35,19 +35,27 @@ pub(super) fn rates(
             file::LimitKey::Header(name) => Some(name.as_str().into()),
             _ => None,
         };
+        let per_user = limit.key == file::LimitKey::User;
         // The first has the rule's own id, as it always had. The others are known by what they
         // count, so that each keeps its counts when the list changes.
         let mut name = context.name.to_string();
         if !plans.is_empty() {
-            let alike =
-                |other: &&RequestLimitPlan| other.limit.key == plan.key && other.header == header;
+            let alike = |other: &&RequestLimitPlan| {
+                other.limit.key == plan.key && other.header == header && other.per_user == per_user
+            };
             let same = plans.iter().filter(alike).count();
             plan.id =
                 plan.id.part(&format!("rate_limit {} {same}", String::from(limit.key.clone())));
             name = format!("{name}#{}", plans.len() + 1);
         }
         let told = limit.headers;
-        plans.push(RequestLimitPlan { name: name.as_str().into(), limit: plan, header, told });
+        plans.push(RequestLimitPlan {
+            name: name.as_str().into(),
+            limit: plan,
+            header,
+            per_user,
+            told,
+        });
     }
     plans
 }
@@ -86,8 +94,10 @@ fn rate(
             _ => LimitScope::Node,
         },
         key: match &limit.key {
-            // A request without the header counts by its address.
-            file::LimitKey::Client | file::LimitKey::Header(_) => LimitKey::Client,
+            // A request without the header or a user counts by its address.
+            file::LimitKey::Client | file::LimitKey::Header(_) | file::LimitKey::User => {
+                LimitKey::Client
+            }
             file::LimitKey::Rule => LimitKey::Rule,
             file::LimitKey::Identity => LimitKey::Identity,
         },

@@ -40,8 +40,9 @@ const OF_REQUESTS: &[&str] = &[
 
 fn check_tcp(rule: &file::Rule, context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>) {
     check_latency(rule, context, diagnostics);
-    let of_requests =
-        |limit: &file::RateLimit| limit.headers || matches!(limit.key, LimitKey::Header(_));
+    let of_requests = |limit: &file::RateLimit| {
+        limit.headers || matches!(limit.key, LimitKey::Header(_) | LimitKey::User)
+    };
     let limits = || rule.rate_limit.iter().flatten();
     let has = |key: &&&str| diagnostics.positions.has(&context.field(key));
     let mut written: Vec<_> = OF_REQUESTS.iter().filter(has).copied().collect();

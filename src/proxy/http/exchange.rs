@@ -54,6 +54,7 @@ mod refused;
 mod retry;
 mod sticky;
 mod tries;
+mod user_limits;
 
 use grpc::LONGEST_REST;
 pub(super) use tries::Tries;
@@ -173,7 +174,9 @@ impl Exchange<'_> {
             return self.answer(own).await;
         }
         let Some(route) = self.request.route.clone() else { return After::Close };
-        if let Some(keys) = &self.request.keys {
+        // With `key: user`, `authenticate` enforces the limits.
+        let limits_follow_auth = route.options.auth.is_some() && route.limits.has_user_limit();
+        if !limits_follow_auth && let Some(keys) = &self.request.keys {
             match admission::admit_request(&route.limits, keys, Some(self.watch())).await {
                 Ok(shadowed) if shadowed.is_empty() => {}
                 Ok(shadowed) => self.record_refusals(shadowed.limits()),

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use super::authorization_header;
 use crate::traffic::limiter::table::TableKey;
 use crate::traffic::refusals::ClientName;
 use crate::traffic::{ClockOrigin, Fetch, LimitKey, LimitPlan, LimitSubject, Limiter};
@@ -17,11 +18,18 @@ pub struct RequestLimitPlan {
     /// The header by whose value requests count together, in lower case; a request without it
     /// counts as `limit.key` says, by its address unless that is the identity.
     pub header: Option<Arc<str>>,
+    /// Whether requests count by their authenticated user. Without a user, `limit.key` applies.
+    pub per_user: bool,
     /// Whether answers to admitted requests tell what is left of it; refusals always do.
     pub told: bool,
 }
 
 impl RequestLimitPlan {
+    /// What the values that requests count by are called in reports: `user`, or the header's name.
+    pub fn value_name(&self) -> Option<&str> {
+        if self.per_user { Some("user") } else { self.header.as_deref() }
+    }
+
     /// One bucket for all has no room for a header's values.
     fn limiter_plan(&self) -> LimitPlan {
         match (&self.header, self.limit.key) {
@@ -60,7 +68,7 @@ impl RequestLimit {
     /// The limit that takes this one's place after a reload, as [`Limiter::succeed`]: what was used
     /// stays used, unless requests count by something else now.
     pub fn succeed(&self, plan: RequestLimitPlan, origin: impl Into<ClockOrigin>) -> Self {
-        let limiter = if plan.header == self.plan.header {
+        let limiter = if plan.header == self.plan.header && plan.per_user == self.plan.per_user {
             self.limiter.succeed(plan.limiter_plan(), origin)
         } else {
             self.limiter.begin_anew(plan.limiter_plan(), origin)
@@ -93,12 +101,16 @@ impl RequestLimit {
     /// How a client is called whose requests have this `value` in the header that they count by;
     /// `None`: they count by none.
     pub fn name_of_value(&self, value: &[u8]) -> Option<ClientName> {
-        let name = self.plan.header.as_deref()?;
+        let name = self.plan.value_name()?;
         Some(ClientName::header(name, Some(value), self.key_of_value(value).hash()))
     }
 
     /// The key of requests whose header has this `value`.
     pub(super) fn key_of_value(&self, value: &[u8]) -> TableKey {
+        if self.plan.header.as_deref() == Some("authorization") {
+            let value = authorization_header::canonical(value);
+            return self.limiter.key_of_value(self.header_salt, &value);
+        }
         self.limiter.key_of_value(self.header_salt, value)
     }
 

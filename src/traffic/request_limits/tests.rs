@@ -26,7 +26,13 @@ fn window(limit: u32, window: Duration) -> Algorithm {
 
 fn plan(id: u64, key: LimitKey, algorithm: Algorithm) -> RequestLimitPlan {
     let limit = LimitPlan { id: LimitId(id), key, ..textbook::plan(algorithm) };
-    RequestLimitPlan { name: format!("limit {id}").into(), limit, header: None, told: false }
+    RequestLimitPlan {
+        name: format!("limit {id}").into(),
+        limit,
+        header: None,
+        per_user: false,
+        told: false,
+    }
 }
 
 fn by_header(id: u64, algorithm: Algorithm) -> RequestLimitPlan {

@@ -49,7 +49,7 @@ async fn limited_by(action: Action, backend: SocketAddr, told: bool) -> Proxy {
     let mut with_limit = http_plan(&[]);
     limited(&mut with_limit, 0.1, 2.0, action);
     let limit = with_limit.rate_limit.unwrap();
-    let limit = RequestLimitPlan { name: "all".into(), limit, header: None, told };
+    let limit = RequestLimitPlan { name: "all".into(), limit, header: None, per_user: false, told };
     let limit = Arc::new(RequestLimit::new(limit, (1, 2), Instant::now(), |_| {}));
     let before = proxy.snapshot.current();
     let rule = &before.rules[0];

@@ -45,7 +45,8 @@ pub(super) fn limit_first_route(proxy: &Proxy, header: Option<&str>) {
     let mut with_limit = http_plan(&[]);
     limited(&mut with_limit, 0.001, 1.0, Action::Reject);
     let (limit, header) = (with_limit.rate_limit.unwrap(), header.map(Into::into));
-    let limit = RequestLimitPlan { name: "first".into(), limit, header, told: false };
+    let limit =
+        RequestLimitPlan { name: "first".into(), limit, header, per_user: false, told: false };
     let before = proxy.snapshot.current();
     let rule = &before.rules[0];
     let mut plan = rule.plan.http.clone().unwrap();

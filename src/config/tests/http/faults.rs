@@ -186,7 +186,7 @@ fn every_fault_of_a_rule_says_what_to_write() {
         ),
         (
             "backends: [\"b:1\"]\nrate_limit: { requests_per_second: 1, key: header }",
-            "rate_limit.key: `header` is not known here; write client or rule or identity or \"header:NAME\"",
+            "rate_limit.key: `header` is not known here; write client or rule or identity or user or \"header:NAME\"",
         ),
         (
             "backends: [\"b:1\"]\nrate_limit: { requests_per_second: 1, key: \"header:\" }",

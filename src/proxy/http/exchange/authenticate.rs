@@ -16,7 +16,7 @@ use super::super::rule::Route;
 use super::{After, Exchange};
 
 /// Why a request goes on to nobody.
-enum Denied {
+pub(super) enum Denied {
     By(Own),
     /// The client has gone while it waited.
     ClientGone,
@@ -25,33 +25,40 @@ enum Denied {
 impl Exchange<'_> {
     /// Has the request judged, on a route that has `auth`. `Some`: it was answered.
     pub(super) async fn authenticate(&mut self, route: &Route) -> Option<After> {
-        match self.judge(route).await {
+        let result = if route.limits.has_user_limit() {
+            // Boxed so that routes without such a limit do not pay for the larger future.
+            Box::pin(self.authenticate_and_limit(route)).await
+        } else {
+            self.judge(route).await.map(drop)
+        };
+        match result {
             Ok(()) => None,
             Err(Denied::By(own)) => Some(self.answer(own).await),
             Err(Denied::ClientGone) => Some(self.client_gone()),
         }
     }
 
-    async fn judge(&mut self, route: &Route) -> Result<(), Denied> {
+    /// Returns the user that the auth service named, if there is one.
+    pub(super) async fn judge(&mut self, route: &Route) -> Result<Option<String>, Denied> {
         let shown = self.request.shown.as_deref_mut();
         // Without anybody to ask, nobody may pass.
         let (Some(auth), Some(shown)) = (&route.parts.auth, shown) else {
             return Err(Denied::By(unavailable("auth_unavailable")));
         };
         match (&auth.method, shown) {
-            (_, Shown::Preflight) => Ok(()),
+            (_, Shown::Preflight) => Ok(None),
             (Method::Basic(_), Shown::Credentials(None)) => {
                 Err(Denied::By(Own::refuse(401, "auth_required")))
             }
             (Method::Basic(basic), Shown::Credentials(Some(credentials))) => {
                 self.record.user(credentials.user());
                 if basic.knows(credentials) {
-                    return Ok(());
+                    return Ok(None);
                 }
                 let watch = self.client.watch();
                 let judging = basic.judge(credentials, self.request.client.ip());
                 match watch.unless_gone(judging).await {
-                    Some(Judgement::Good) => Ok(()),
+                    Some(Judgement::Good) => Ok(None),
                     Some(Judgement::Wrong) => Err(Denied::By(Own::refuse(401, "auth_failed"))),
                     Some(Judgement::Busy) => {
                         let (status, side) = (503, Side::Proxy);
@@ -84,10 +91,10 @@ impl Exchange<'_> {
                     Some(Ok(Verdict::Pass { to_backend, to_client, user })) => {
                         add_fields(&mut self.request.outgoing, &to_backend);
                         *shown = Shown::Passed(to_client);
-                        if let Some(user) = user {
-                            self.record.user(&user);
+                        if let Some(user) = &user {
+                            self.record.user(user);
                         }
-                        Ok(())
+                        Ok(user)
                     }
                     Some(Ok(Verdict::Refuse(refusal))) => {
                         *shown = Shown::Refused(refusal);

@@ -1,0 +1,160 @@
+//! Checks that the rate limits of an HTTP rule fit its authentication.
+
+use crate::config::file::{Auth, Items, LimitKey, RateLimit};
+use crate::config::validate::Diagnostics;
+use crate::config::validate::context::RuleContext;
+use crate::http::field_name::same;
+
+/// A destination of requests: a route, or the rule's own backends.
+struct Destination<'a> {
+    /// How messages refer to it.
+    name: String,
+    /// Its path in the configuration.
+    at: String,
+    auth: Option<&'a Auth>,
+}
+
+/// Checks each limit against the authentication of every route that it applies to.
+pub(super) fn check(context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>) {
+    let rule = context.rule;
+    let mut all = Vec::new();
+    if rule.backends.as_ref().is_some_and(|backends| !backends.is_empty()) {
+        let (name, at) = ("the rule".to_owned(), context.at.to_owned());
+        all.push(Destination { name, at, auth: rule.auth.as_ref().filter(|auth| auth.enabled) });
+    }
+    for (index, route) in rule.routes.iter().enumerate() {
+        let Some(route) = route else { continue };
+        let name = format!("routes[{index}]");
+        let auth = route.auth.as_ref().or(rule.auth.as_ref()).filter(|auth| auth.enabled);
+        let route_only = [Destination { at: context.field(&name), name, auth }];
+        check_limits(&route.rate_limit, &route_only[0].at, &route_only, context, diagnostics);
+        all.extend(route_only);
+    }
+    check_limits(&rule.rate_limit, context.at, &all, context, diagnostics);
+}
+
+/// Checks the `limits` of the rule or route `at`.
+fn check_limits(
+    limits: &Items<RateLimit>,
+    at: &str,
+    destinations: &[Destination<'_>],
+    context: RuleContext<'_>,
+    diagnostics: &mut Diagnostics<'_>,
+) {
+    let is_list = diagnostics.positions.has(&format!("{at}.rate_limit[0]"));
+    for (index, limit) in limits.iter().enumerate() {
+        let Some(limit) = limit else { continue };
+        let index = if is_list { format!("[{index}]") } else { String::new() };
+        let field = format!("{at}.rate_limit{index}.key");
+        match &limit.key {
+            LimitKey::User => {
+                // An invalid `auth` section has its own error.
+                let is_invalid = |at: &str| diagnostics.positions.is_refused(&format!("{at}.auth"));
+                let mut valid =
+                    destinations.iter().filter(|to| !is_invalid(&to.at) && !is_invalid(context.at));
+                if let Some((problem, hint)) = valid.find_map(|to| missing_user(to, to.at != at)) {
+                    diagnostics.fault(&field, problem, hint);
+                }
+            }
+            LimitKey::Header(name)
+                if destinations.iter().filter_map(|to| to.auth).any(|auth| sets(auth, name)) =>
+            {
+                let problem = format!(
+                    "the limit reads `{name}` before the auth service sets it, so it counts the \
+                     client's own header or IP address"
+                );
+                let hint = "write `key: user`, and name the header in `auth.user_header`";
+                diagnostics.warn(&field, problem, hint);
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Returns an error and a hint if requests to `destination` never have a user.
+fn missing_user(destination: &Destination<'_>, inherited: bool) -> Option<(String, &'static str)> {
+    let name = &destination.name;
+    match destination.auth {
+        None => Some((
+            format!("`user` requires authentication, but {name} has none"),
+            if inherited {
+                "add `auth:` there, or move the limit to the routes that have `auth`"
+            } else {
+                "add `auth:`, or write `key: client`"
+            },
+        )),
+        Some(auth) if auth.forward.is_some() && auth.user_header.is_none() => Some((
+            format!(
+                "`user` requires a user name, but the forward auth of {name} has no `user_header`"
+            ),
+            "set `auth.user_header` to the response header that names the user, such as `Remote-User`",
+        )),
+        Some(_) => None,
+    }
+}
+
+/// Whether the auth service sets `header`. The client's own `Authorization` and `Cookie` are what the
+/// service verifies, so counting them is intended even if it replaces them.
+fn sets(auth: &Auth, header: &str) -> bool {
+    let mut names = auth.backend_headers.iter().flatten().chain(&auth.user_header);
+    !matches!(header, "authorization" | "cookie") && names.any(|name| same(name, header))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use crate::config::{Faults, Loaded, parse};
+
+    const AUTH: &str = "auth: { forward: \"http://127.0.0.1:9091/\", user_header: Remote-User, \
+                        backend_headers: [X-Tenant, Authorization] }";
+    const LIMIT: &str = "rate_limit: { limit: 5, window: 1d, key: user }";
+
+    fn load(keys: &str) -> Result<Loaded, Faults> {
+        let rule = "name: web, listen: \"127.0.0.1:8080\", backends: [\"b:1\"]";
+        parse(&format!("rules: [{{ {rule}, {keys} }}]"), "lb.yaml", Path::new("/nowhere"))
+    }
+
+    fn route(keys: &str) -> String {
+        format!("routes: [{{ match: {{ path: /a }}, respond: 200, {keys} }}]")
+    }
+
+    #[test]
+    fn a_user_limit_accepts_own_or_inherited_authentication() {
+        for keys in [
+            format!("{AUTH}, {LIMIT}"),
+            format!("{AUTH}, {}", route(LIMIT)),
+            route(&format!("{AUTH}, {LIMIT}")),
+        ] {
+            let loaded = load(&format!("protocol: http, {keys}")).unwrap_or_else(|e| panic!("{e}"));
+            assert_eq!(loaded.warnings, []);
+        }
+    }
+
+    #[test]
+    fn a_user_limit_without_a_user_is_an_error() {
+        for (keys, expected) in [
+            (LIMIT.to_owned(), "the rule has none"),
+            (route(LIMIT), "routes[0] has none"),
+            (format!("{AUTH}, {LIMIT}, {}", route("auth: { enabled: false }")), "move the limit"),
+            (format!("auth: {{ forward: \"http://127.0.0.1:9091/\" }}, {LIMIT}"), "`user_header`"),
+        ] {
+            let errors = load(&format!("protocol: http, {keys}")).err().unwrap().to_string();
+            assert!(errors.contains("rate_limit.key") && errors.contains(expected), "{errors}");
+        }
+        assert!(load(LIMIT).err().unwrap().to_string().contains("protocol: http"));
+    }
+
+    #[test]
+    fn a_limit_on_a_header_of_the_auth_service_gets_a_warning() {
+        for (header, warnings) in
+            [("remote-user", 1), ("X-Tenant", 1), ("Authorization", 0), ("X-Api-Key", 0)]
+        {
+            let limit = LIMIT.replace("user", &format!("\"header:{header}\""));
+            for keys in [format!("{AUTH}, {limit}"), format!("{limit}, {}", route(AUTH))] {
+                let loaded = load(&format!("protocol: http, {keys}")).unwrap();
+                assert_eq!(loaded.warnings.len(), warnings, "{keys}");
+            }
+        }
+    }
+}
