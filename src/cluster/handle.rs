@@ -17,7 +17,7 @@ use self::votes::PeerVotes;
 use super::agent::AgentCommand;
 use super::calls::{ANSWER_TIMEOUT, MOST_QUESTION, NoAnswer, PeerAnswer};
 use super::limits::owner_client::{AgentClock, RequestQueue};
-use super::machine::AbsentPeer;
+use super::machine::{AbsentPeer, StartupSync};
 use super::membership::roster::{Contact, MemberState, MemberView};
 use super::metrics::ClusterMetrics;
 use super::status::AgentStatus;
@@ -64,6 +64,11 @@ impl Cluster {
     /// Whether some peer answered, or none are configured.
     pub fn answered(&self) -> bool {
         self.status.answered.load(Ordering::Relaxed)
+    }
+
+    /// Returns how far this node has synchronized with its peers since it started.
+    pub fn startup_sync(&self) -> StartupSync {
+        *self.status.startup_sync.lock()
     }
 
     /// Whether the agent's thread works: it does something ten times a second.

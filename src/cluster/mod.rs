@@ -40,7 +40,7 @@ pub use agent::RECEIVE_BUFFER;
 pub use calls::{NoAnswer, PeerAnswer, PeerQuestion, QuestionSender};
 pub use deps::ClusterDeps;
 pub use handle::{Cluster, ClusterError};
-pub use machine::AbsentPeer;
+pub use machine::{AbsentPeer, StartupSync};
 pub use membership::roster::{Contact, MemberState, MemberView};
 pub use metrics::ClusterMetrics;
 pub use plan::{ClusterPlan, Keys, SyncAt};

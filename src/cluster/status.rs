@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 
-use super::machine::AbsentPeer;
+use super::machine::{AbsentPeer, StartupSync};
 use super::membership::roster::{Contact, MemberView};
 use super::metrics::ClusterMetrics;
 use super::state::WriterStatus;
@@ -32,6 +32,7 @@ pub(super) struct AgentStatus {
     pub(super) ring: Mutex<Option<Arc<Keyring>>>,
     pub(super) address: Mutex<SocketAddr>,
     pub(super) answered: AtomicBool,
+    pub(super) startup_sync: Mutex<StartupSync>,
     pub(super) impaired: AtomicBool,
     pub(super) restarts: AtomicU64,
     /// Whether the state is written, when there is a directory for it.

@@ -20,6 +20,7 @@ use super::overrides::{close_cut, maintain_backends, maintain_bans_and_drains};
 use super::overview::record_traffic;
 use super::peer_calls::answer_peers;
 use super::reload_status::ReloadStatus;
+use super::startup_wait::wait_for_peers;
 use super::tickets::rotate_tickets;
 use super::turn::first_turn;
 use crate::admin::{self, ServerPlan};
@@ -278,6 +279,11 @@ impl Node {
         self.digest.publish(plan.digest.clone());
         self.plan.store(Arc::new(plan));
         self.publish_snapshot(next, &previous);
+        if let Some(cluster) = self.cluster.as_ref().filter(|_| !self.serving.load(Relaxed)) {
+            // The sockets are already listening, so new connections queue in their backlog.
+            wait_for_peers(|| cluster.startup_sync()).await;
+            self.publish_bans();
+        }
         listeners.open(bound, &self.workers);
         Ok(())
     }

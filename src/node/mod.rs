@@ -48,6 +48,7 @@ mod run;
 mod service_manager;
 mod shared_clients;
 mod shown_config;
+mod startup_wait;
 mod tickets;
 mod turn;
 mod user;

@@ -344,6 +344,7 @@ impl<'a> AgentLoop<'a> {
         let now = time::now();
         status.ran.store(status.age_ms(), Ordering::Relaxed);
         self.agent.clock.record_run(self.machine.request_timeout());
+        *status.startup_sync.lock() = self.machine.startup_sync();
         if now < self.metrics_due {
             return;
         }

@@ -61,6 +61,7 @@ impl Cluster {
             ring: Mutex::new(plan.keys.as_ref().map(|keys| Arc::clone(&keys.ring))),
             address: Mutex::new(bound),
             answered: AtomicBool::new(plan.peers.is_empty()),
+            startup_sync: Mutex::default(),
             impaired: AtomicBool::new(false),
             restarts: AtomicU64::new(0),
             state_writer: state_writer.as_ref().map(StateWriter::status),

@@ -24,6 +24,7 @@ mod persisted;
 mod push_pull;
 mod receive;
 mod requests;
+mod startup;
 mod tick;
 mod tickets;
 
@@ -60,6 +61,7 @@ const TRY_SEALED: Duration = Duration::from_secs(1);
 pub use absent::AbsentPeer;
 pub use asking::CallId;
 pub use io::{Input, MachineDeps, Output, Setup, StreamEvent, WayTo};
+pub use startup::StartupSync;
 
 /// One node's part of the cluster.
 pub struct GossipMachine {
@@ -111,6 +113,8 @@ pub struct GossipMachine {
     roster_stale: bool,
     /// Whether a peer has ever answered.
     answered: bool,
+    /// Whether any valid datagram has arrived.
+    peer_reachable: bool,
     leaving: bool,
     left: bool,
     diagnosis: SelfDiagnosis,
@@ -189,6 +193,7 @@ impl GossipMachine {
             next_maintenance: now,
             roster_stale: true,
             answered: false,
+            peer_reachable: false,
             leaving: false,
             left: false,
             diagnosis: SelfDiagnosis::Sound,
@@ -219,6 +224,7 @@ impl GossipMachine {
             }
             Input::Datagram { from, bytes } => {
                 let received = self.receive(now, from, bytes);
+                self.peer_reachable |= received.is_ok();
                 let rejected = received.err().filter(|reason| isolation::may_isolate(*reason));
                 self.absent.record(now, from, rejected);
                 if let Err(reason) = received {

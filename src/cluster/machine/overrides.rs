@@ -70,6 +70,11 @@ struct Differing {
 }
 
 impl OverrideSync {
+    /// Whether a peer had the same overrides, and no peer is known to have different ones.
+    pub(super) fn is_in_sync(&self) -> bool {
+        self.compared && self.differing.is_empty()
+    }
+
     pub(super) fn new(now: Instant) -> Self {
         OverrideSync {
             revision: 0,
