@@ -595,6 +595,32 @@ paths:
         '403': {$ref: '#/components/responses/Forbidden'}
         '409': {$ref: '#/components/responses/Conflict'}
 
+  /api/v1/members/forget:
+    post:
+      operationId: forgetNode
+      tags: [Lifecycle]
+      summary: Make the cluster stop expecting a node that is gone
+      description: Returns 404 if the node is unknown, and 409 if it is alive or suspect.
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/ForgetRequest'}
+            example: {node: lb3}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/Done'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '404': {$ref: '#/components/responses/NotFound'}
+        '408': {$ref: '#/components/responses/Timeout'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        '413': {$ref: '#/components/responses/TooLarge'}
+
   /api/v1/leave:
     post:
       operationId: leave
@@ -1462,6 +1488,13 @@ components:
       required: [client]
       properties:
         client: {type: string, description: Address or network.}
+
+    ForgetRequest:
+      type: object
+      additionalProperties: false
+      required: [node]
+      properties:
+        node: {type: string, description: 'Name, gossip address or node ID.'}
 
     DrainRequest:
       type: object

@@ -9,6 +9,7 @@ mod connections;
 mod console;
 mod doctor;
 mod events;
+mod forget;
 mod habits;
 mod init;
 mod keys;
@@ -127,6 +128,8 @@ enum Command {
     Reload(NodeArgs),
     /// Have a node leave its cluster, drain and stop
     Leave(NodeArgs),
+    /// Make the cluster stop expecting a node that is gone for good
+    Forget(forget::ForgetArgs),
     /// The cluster's keys, by which gossip is sealed
     #[command(subcommand)]
     Keys(KeysCommand),
@@ -205,6 +208,7 @@ pub(crate) fn main() -> ExitCode {
         Command::Health(args) => running::health(&args),
         Command::Reload(args) => running::reload(&args),
         Command::Leave(args) => running::leave(&args),
+        Command::Forget(args) => forget::forget(&args),
         Command::Keys(command) => keys::change_keys(command),
         Command::Certs(args) => trying::make_certs(args),
         Command::BackendServer(args) => trying::backend(&args),

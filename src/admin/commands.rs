@@ -9,6 +9,7 @@
 //! | `/api/v1/backends/add` | `{"rule": "web", "backend": "10.0.0.9:8081", "weight": 2}` |
 //! | `/api/v1/backends/remove` | `{"rule": "web", "backend": "10.0.0.9:8081"}` |
 //! | `/api/v1/backends/weight` | `{"rule": "web", "backend": "10.0.0.9:8081", "weight": 3}` |
+//! | `/api/v1/members/forget` | `{"node": "lb3"}` |
 //!
 //! Whatever names a backend may also name a route: `"route": "api"`, or `"api#2"` for its second
 //! group. Clients leave the field out where they name none, for older nodes refuse it.
@@ -88,6 +89,11 @@ pub enum Command {
         /// Whether the last one that can be used keeps some.
         keep_last: bool,
     },
+    /// Stop expecting a node that is gone.
+    Forget {
+        /// Its name, gossip address or node ID.
+        node: String,
+    },
 }
 
 /// A backend, and its rule and route where several have it.
@@ -119,6 +125,8 @@ pub enum CommandKind {
     Remove,
     /// `POST /api/v1/backends/weight`.
     SetWeight,
+    /// `POST /api/v1/members/forget`.
+    Forget,
 }
 
 /// Why a command was not carried out.
@@ -217,6 +225,12 @@ struct WeightBody {
     keep_last: bool,
 }
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ForgetBody {
+    node: String,
+}
+
 impl CommandKind {
     /// The path that it is sent to.
     pub fn path(self) -> &'static str {
@@ -228,6 +242,7 @@ impl CommandKind {
             CommandKind::Add => "/api/v1/backends/add",
             CommandKind::Remove => "/api/v1/backends/remove",
             CommandKind::SetWeight => "/api/v1/backends/weight",
+            CommandKind::Forget => "/api/v1/members/forget",
         }
     }
 
@@ -258,6 +273,7 @@ impl CommandKind {
                 let selector = selector(BackendBody { backend, rule, route })?;
                 Ok(Command::Drain { selector, keep_last, cut })
             }
+            CommandKind::Forget => Ok(Command::Forget { node: parse::<ForgetBody>(body)?.node }),
             CommandKind::Undrain => Ok(Command::Undrain(selector(parse(body)?)?)),
             CommandKind::Remove => {
                 let RemoveBody { backend, rule, route, keep_last } = parse(body)?;

@@ -215,7 +215,11 @@ fn about(backend: &str, rule: &Option<String>, route: &Option<String>) -> serde_
 }
 
 /// Has the node carry out a command on every node, and prints the result.
-fn run_command(node: &NodeArgs, kind: CommandKind, body: &serde_json::Value) -> Result<(), Fault> {
+pub(super) fn run_command(
+    node: &NodeArgs,
+    kind: CommandKind,
+    body: &serde_json::Value,
+) -> Result<(), Fault> {
     let client = client(node)?;
     print_answer(&block_on(client.run_command(kind, body))?.map_err(failed)?)
 }

@@ -24,7 +24,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Change what runs, on every node", &["ban", "unban", "bans", "drain", "undrain", "backend"]),
     (
         "Set up, find faults, take out",
-        &["init", "keys", "doctor", "health", "leave", "completions"],
+        &["init", "keys", "doctor", "health", "leave", "forget", "completions"],
     ),
     ("Try things", &["demo", "certs", "backend-server", "client", "bench"]),
 ];

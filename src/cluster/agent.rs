@@ -50,6 +50,8 @@ pub(super) enum AgentCommand {
     Call { to: Option<NodeName>, question: Vec<u8>, answers: oneshot::Sender<Vec<PeerAnswer>> },
     /// Have all peers, or the one of this id, send a datagram.
     Ping(Option<NodeId>),
+    /// Forget a node that is gone, and report when the member list reflects that.
+    Forget(NodeId, oneshot::Sender<()>),
 }
 
 /// Everything that the agent's thread owns.

@@ -192,6 +192,15 @@ impl Cluster {
         asked.map(answer).collect()
     }
 
+    /// Makes the cluster stop expecting `node`, and returns whether it left the member list. A node
+    /// that is alive or suspect stays.
+    pub async fn forget(&self, node: NodeId) -> bool {
+        let (sender, done) = oneshot::channel();
+        self.send(AgentCommand::Forget(node, sender));
+        let _ = timeout(ANSWER_TIMEOUT, done).await;
+        self.members().iter().all(|member| member.node_id != node)
+    }
+
     /// Announces to all members that this node is going to leave; it stays a member until it does.
     pub fn leaving(&self) {
         self.send(AgentCommand::Leaving);

@@ -2,6 +2,7 @@
 //! each concerns, whether it fits the running configuration, and its effect in words.
 
 mod consequences;
+mod forget;
 mod meant;
 mod undrained;
 
@@ -39,6 +40,7 @@ fn event_of(command: &Command) -> (EventKind, String) {
         Command::Ban { client, .. } => (EventKind::ClientBanned, format_client(*client)),
         Command::Unban { client } => (EventKind::ClientUnbanned, format_client(*client)),
         Command::Drain { selector, .. } => (EventKind::BackendDrained, backend(selector)),
+        Command::Forget { node } => (EventKind::NodeLeft, node.clone()),
         Command::Undrain(selector) => (EventKind::BackendUndrained, backend(selector)),
         Command::Add { selector, .. }
         | Command::Remove { selector, .. }
@@ -59,6 +61,7 @@ impl Node {
         };
         let (overrides, length, message) = match command {
             Command::Ban { client, length, cut } => self.ban(client, length, cut),
+            Command::Forget { node } => return self.forget_node(&node, kind).await,
             Command::Unban { client } => self.unban(client)?,
             Command::Drain { selector, keep_last, cut } => {
                 self.drain_backend(&selector, keep_last, cut)?

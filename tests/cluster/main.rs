@@ -10,6 +10,7 @@ mod crowd;
 mod fabric;
 mod failover;
 mod far;
+mod forget;
 mod health;
 mod lasting;
 mod loads;

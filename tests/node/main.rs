@@ -10,6 +10,7 @@ mod ending;
 mod events;
 #[path = "../support/pages.rs"]
 mod examples;
+mod forget;
 mod going_down;
 mod grpc;
 #[path = "../support/grpc.rs"]

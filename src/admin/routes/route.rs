@@ -35,9 +35,9 @@ pub(super) enum Route {
 
 impl Route {
     pub(super) fn find(path: &str, method: &Method) -> Option<Route> {
-        use CommandKind::{Add, Ban, Drain, Remove, SetWeight, Unban, Undrain};
+        use CommandKind::{Add, Ban, Drain, Forget, Remove, SetWeight, Unban, Undrain};
         let post = method == Method::POST;
-        let kinds = [Ban, Unban, Drain, Undrain, Add, Remove, SetWeight];
+        let kinds = [Ban, Unban, Drain, Undrain, Add, Remove, SetWeight, Forget];
         if let Some(kind) = kinds.into_iter().find(|kind| kind.path() == path)
             && (kind != Ban || post)
         {

@@ -161,6 +161,11 @@ impl<'a> AgentLoop<'a> {
                 Action::Command(Some(AgentCommand::Ping(to))) => {
                     self.machine.handle(time::now(), Input::Ping(to));
                 }
+                Action::Command(Some(AgentCommand::Forget(node, done))) => {
+                    self.machine.handle(time::now(), Input::Forget(node));
+                    self.apply_outputs();
+                    let _ = done.send(());
+                }
                 Action::Command(Some(AgentCommand::Leave(sender))) => {
                     let now = time::now();
                     self.machine.handle(now, Input::Leaving);

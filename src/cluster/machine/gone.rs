@@ -21,7 +21,9 @@ impl GossipMachine {
 
     /// The members that are gone, for the state.
     pub(super) fn saved_gone(&self, now: Instant) -> SavedGone {
-        SavedGone { at_ms: self.unix_ms(now), rows: self.roster.gone(now, true) }
+        let mut rows = self.roster.gone(now, true);
+        rows.extend(self.forgotten.tombstones.records(now));
+        SavedGone { at_ms: self.unix_ms(now), rows }
     }
 
     pub(super) fn gone_digest(&self, now: Instant) -> GoneDigest {
@@ -29,16 +31,20 @@ impl GossipMachine {
         let sum = all.fold(0, |sum: u64, gone| {
             sum.wrapping_add(sum_of(gone.identity.actor, gone.left.into()))
         });
-        GoneDigest { sum }
+        GoneDigest { sum, forgotten: Some(self.forgotten.digest()) }
     }
 
     /// Members that are gone, unless a peer knows the same ones, or is of a version that knows none.
     pub(super) fn differing_gone(&self, now: Instant, theirs: Option<GoneDigest>) -> Vec<Vec<u8>> {
-        if theirs.is_none_or(|theirs| theirs == self.gone_digest(now)) {
-            return Vec::new();
+        let Some(theirs) = theirs else { return Vec::new() };
+        let own = self.gone_digest(now);
+        let differs = theirs.sum != own.sum;
+        let mut rows = if differs { self.roster.gone(now, false) } else { Vec::new() };
+        // A peer that keeps no tombstones needs them only while it lists different members.
+        if theirs.forgotten.map_or(differs, |_| theirs.forgotten != own.forgotten) {
+            rows.extend(self.forgotten.tombstones.records(now));
         }
-        let told = self.roster.gone(now, false).into_iter();
-        told.map(|gone| Record::Gone(gone).bytes()).collect()
+        rows.into_iter().map(|gone| Record::Gone(gone).bytes()).collect()
     }
 
     /// Receives members that are gone, from a peer or `recalled` from the disk.
@@ -49,10 +55,15 @@ impl GossipMachine {
             let Actor { node, .. } = gone.identity.actor;
             // This node before its restart.
             if node != own.actor.node && gone.identity.address != own.address {
-                news |= self.roster.receive_gone(now, gone, recalled);
+                news |= if gone.forgotten {
+                    self.forgotten.tombstones.merge(now, gone)
+                } else {
+                    self.roster.receive_gone(now, gone, recalled)
+                };
             }
         }
         if news {
+            self.apply_tombstones(now);
             self.show_gone();
         }
     }
@@ -63,12 +74,12 @@ impl GossipMachine {
         let peer = state.session.peer.and_then(|peer| self.roster.row(peer));
         let own = self.driver.identity().generation;
         let there_before = peer.is_some_and(|peer| peer.identity.generation < own);
-        if self.roster.confirm_gone(there_before && theirs != self.gone_digest(now)) {
+        if self.roster.confirm_gone(there_before && theirs.sum != self.gone_digest(now).sum) {
             self.show_gone();
         }
     }
 
-    fn show_gone(&mut self) {
+    pub(super) fn show_gone(&mut self) {
         self.roster_stale = true;
         self.persist_soon();
         self.update_absent();

@@ -204,6 +204,8 @@ pub enum Input<'a> {
     Keys(Arc<Keyring>),
     /// The address that peers send to, when it is known only now.
     Address(SocketAddr),
+    /// An operator wants the cluster to stop expecting this failed or departed node.
+    Forget(NodeId),
     /// This node is about to leave: peers are to know.
     Leaving,
     /// This node leaves now.

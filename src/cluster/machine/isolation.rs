@@ -67,6 +67,13 @@ impl Isolation {
         &self.seeds
     }
 
+    /// Stops expecting a peer at `address`, and returns whether it was a seed.
+    pub(super) fn remove_seed(&mut self, address: SocketAddr) -> bool {
+        let before = self.seeds.len();
+        self.seeds.retain(|seed| *seed != address);
+        self.seeds.len() < before
+    }
+
     /// The sender that was rejected a moment ago, if any.
     fn rejected(&self, now: Instant) -> Option<RejectedSender> {
         let lasts = |sender: &RejectedSender| now.saturating_duration_since(sender.last) < FRESH;
@@ -108,7 +115,10 @@ impl GossipMachine {
             *seed == own
                 || seed.ip().is_loopback() && !own.ip().is_loopback() && seed.port() == own.port()
         };
-        self.isolation.seeds = seeds.iter().copied().filter(|seed| !own_address(seed)).collect();
+        let is_expected =
+            |seed: &SocketAddr| !own_address(seed) && !self.forgotten.has_address(*seed);
+        self.isolation.seeds = seeds.iter().copied().filter(is_expected).collect();
+        self.forgotten.seeds_resolved = true;
         self.update_absent();
     }
 

@@ -10,6 +10,7 @@ mod circuits;
 mod clock;
 mod duplicate_ids;
 mod events;
+mod forget;
 mod gone;
 mod io;
 mod isolation;
@@ -125,6 +126,7 @@ pub struct GossipMachine {
     fault: Option<(Instant, String)>,
     isolation: isolation::Isolation,
     absent: absent::Absent,
+    forgotten: forget::Forgotten,
     /// Until when another node's claim on this node's address is reported.
     claimed_until: Option<Instant>,
     /// When each kind of repeated log line was last written.
@@ -202,6 +204,7 @@ impl GossipMachine {
             fault: None,
             isolation: isolation::Isolation::new(now),
             absent: absent::Absent::default(),
+            forgotten: forget::Forgotten::default(),
             claimed_until: None,
             logged: HashMap::new(),
             setup,
@@ -260,6 +263,7 @@ impl GossipMachine {
             Input::Call { call, to, question } => self.call_peers(now, call, to, question),
             Input::Ping(to) => self.ping_peers(now, to),
             Input::Answer { stream, answer } => self.answer_peer(now, stream, answer),
+            Input::Forget(node) => self.forget(now, node),
             Input::Leaving => self.announce_leaving(now),
             Input::Leave => {
                 self.announce_leaving(now);

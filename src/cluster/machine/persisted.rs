@@ -1,5 +1,6 @@
 //! State that outlives the process: kept up to date here, and used at the next start.
 
+use std::net::SocketAddr;
 use std::time::Instant;
 
 use super::clock::furthest;
@@ -76,8 +77,12 @@ impl GossipMachine {
     /// Forgets a peer that leaves: it is not contacted, unless it comes back.
     pub(super) fn forget_peer(&mut self, actor: Actor) {
         let Some(row) = self.roster.row(actor) else { return };
-        self.persisted.changed |=
-            self.persisted.state.peers.remove(&row.identity.address).is_some();
+        self.forget_address(row.identity.address);
+    }
+
+    /// Removes `address` from the peers that are contacted after a restart.
+    pub(super) fn forget_address(&mut self, address: SocketAddr) {
+        self.persisted.changed |= self.persisted.state.peers.remove(&address).is_some();
     }
 
     /// Forgets the generation of a wrong clock, so that the next start does not exceed it.

@@ -222,7 +222,12 @@ impl GossipMachine {
         state.session.ends = now + ANSWER_TIMEOUT;
     }
 
-    fn open_stream(&mut self, now: Instant, peer: Actor, at: SocketAddr) -> &mut StreamState {
+    pub(super) fn open_stream(
+        &mut self,
+        now: Instant,
+        peer: Actor,
+        at: SocketAddr,
+    ) -> &mut StreamState {
         let sealed =
             self.sessions.as_ref().filter(|sessions| !self.plaintext || sessions.knows(peer));
         let key = sealed.map_or(PLAINTEXT, |sessions| sessions.first_key().get());

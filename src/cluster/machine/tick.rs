@@ -71,6 +71,7 @@ impl GossipMachine {
         self.run_overrides(now);
         self.persist_if_changed();
         self.sync_loads(now);
+        self.announce_tombstones(now);
         self.run_push_pull(now);
         self.notify_suspects(now);
         for (to, payload) in self.driver.take_sends() {
@@ -79,7 +80,7 @@ impl GossipMachine {
     }
 
     /// Takes over the members as foca knows them.
-    fn refresh_roster(&mut self, now: Instant) {
+    pub(super) fn refresh_roster(&mut self, now: Instant) {
         if !std::mem::take(&mut self.roster_stale) {
             return;
         }
@@ -89,6 +90,7 @@ impl GossipMachine {
         for event in &events {
             self.apply_member_event(now, event);
         }
+        self.apply_tombstones(now);
         if !events.is_empty() {
             self.update_absent();
             self.outputs.push_back(Output::Members);
@@ -103,7 +105,7 @@ impl GossipMachine {
         }
         let alive = self.sharing().count();
         let gone = self.roster.rows().filter(|row| row.missed(now)).count();
-        let remembered = self.remembered().max(usize::from(self.setup.seeds));
+        let remembered = self.remembered().max(usize::from(self.seeds_imply_peer()));
         let cluster_size = cluster_size(alive, gone, remembered);
         self.update_limit_owners(now);
         if cluster_size != self.cluster_size {

@@ -10,3 +10,4 @@ pub mod rejoin;
 pub mod roster;
 pub mod round_trips;
 pub mod timers;
+pub mod tombstones;

@@ -103,7 +103,7 @@ fn absence(who: &str, address: &str, link: Option<&AbsentLink>, node: &Running) 
         Some(AbsentLink { failed: false, .. }) => {
             "this node shares no limits, bans and health with it"
         }
-        _ => "the others carry its share; it is shown for three days",
+        _ => "the others carry its share; it is shown for three days, or until `tidegate forget`",
     };
     let (measured, needed, why, command) = match link {
         None => {

@@ -219,7 +219,7 @@ pub(super) fn sample_records() -> Vec<(&'static str, Record)> {
         ("answer", Record::AnswerPart(AnswerPart { refusal: 0, piece: b"{}".to_vec() })),
         ("no-answer", Record::AnswerPart(AnswerPart { refusal: 1, piece: Vec::new() })),
         ("other-time", Record::OtherTime(OtherTime { to: OWN, unix_ms: 7, by: "n2".to_owned() })),
-        ("gone-beat", Record::GoneDigest(GoneDigest { sum: 7 })),
+        ("gone-beat", Record::GoneDigest(GoneDigest { sum: 7, forgotten: None })),
         (
             "gone",
             Record::Gone(Gone {
@@ -227,6 +227,7 @@ pub(super) fn sample_records() -> Vec<(&'static str, Record)> {
                 left: true,
                 ago_ms: 300,
                 meta: meta(vec![2], None),
+                forgotten: false,
             }),
         ),
         ("cut-drain", Record::CutDrain(drain(Some(7)))),

@@ -220,6 +220,12 @@ rules:
     let operations = documented_operations(&api);
     peer.kill();
     assert_eq!(api.get("/api/v1/status?nodes=all")["missing"][0]["node"], "lb2");
+    api.post("members/forget", &json!({ "node": "lb1" }), 409);
+    api.post("members/forget", &json!({ "node": "lb9" }), 404);
+    until("lb2 has failed", SOON, || {
+        (api.get("/api/v1/status")["gossip"]["failed"] == 1).then_some(())
+    });
+    api.post("members/forget", &json!({ "node": "lb2" }), 200);
     api.post("leave", &Value::Null, 202);
 
     assert_eq!(api.succeeded, operations, "every operation must be called");

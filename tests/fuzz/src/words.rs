@@ -9,7 +9,7 @@ use tidegate::admin::commands::CommandKind;
 use tidegate::base::Endpoint;
 use tidegate::node::NotifyAddress;
 
-const COMMANDS: [CommandKind; 7] = [
+const COMMANDS: [CommandKind; 8] = [
     CommandKind::Ban,
     CommandKind::Unban,
     CommandKind::Drain,
@@ -17,6 +17,7 @@ const COMMANDS: [CommandKind; 7] = [
     CommandKind::Add,
     CommandKind::Remove,
     CommandKind::SetWeight,
+    CommandKind::Forget,
 ];
 
 /// Gives the word to each of the parsers.

@@ -18,9 +18,18 @@ impl Roster {
                 left: row.state == MemberState::Left,
                 ago_ms: now.saturating_duration_since(row.since).as_millis() as u64,
                 meta: row.meta.clone()?,
+                forgotten: false,
             })
         });
         told.collect()
+    }
+
+    /// Removes the failed and departed members that `is_forgotten` selects, and returns whether there
+    /// were any.
+    pub fn remove_forgotten(&mut self, is_forgotten: impl Fn(&MemberRecord) -> bool) -> bool {
+        let before = self.rows.len();
+        self.rows.retain(|_, row| row.state.active() || !is_forgotten(row));
+        self.rows.len() < before
     }
 
     /// Receives a member that is gone, from a peer, or `recalled` from the disk. Returns whether other

@@ -110,6 +110,9 @@ pub struct StateDigest {
 pub struct GoneDigest {
     /// Sum over them, in any order.
     pub sum: u64,
+    /// The same sum over the forgotten members; `None` from a version that keeps none.
+    #[serde(default)]
+    pub forgotten: Option<u64>,
 }
 
 /// A member that is gone, as others remember it.
@@ -123,6 +126,9 @@ pub struct Gone {
     pub ago_ms: u64,
     /// Its description.
     pub meta: Meta,
+    /// Whether this is the tombstone of a member that an operator forgot.
+    #[serde(default)]
+    pub forgotten: bool,
 }
 
 impl Join {

@@ -1,0 +1,22 @@
+//! `tidegate forget`: removes a node that is gone from the member list.
+
+use clap::Args;
+use serde_json::json;
+use tidegate::admin::commands::CommandKind;
+
+use super::console::Fault;
+use super::overrides::run_command;
+use super::running::NodeArgs;
+
+#[derive(Args, Clone, Debug)]
+pub(super) struct ForgetArgs {
+    /// Name, gossip address or ID of a failed node, as `tidegate members` shows it
+    #[arg(value_name = "NODE")]
+    member: String,
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+pub(super) fn forget(args: &ForgetArgs) -> Result<(), Fault> {
+    run_command(&args.node, CommandKind::Forget, &json!({ "node": args.member }))
+}

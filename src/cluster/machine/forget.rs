@@ -1,0 +1,106 @@
+//! Forgetting members that are gone for good. Tombstones spread by push/pull and are saved with the
+//! state, so they also reach nodes that were down or disconnected at the time.
+
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use super::member_sync::sum_of;
+use super::{GossipMachine, Output};
+use crate::base::NodeId;
+use crate::cluster::membership::tombstones::Tombstones;
+
+/// Push/pulls with every peer after a member is forgotten. Periodic ones cover any that fail.
+const ANNOUNCEMENTS: u8 = 2;
+/// Peers accept one push/pull per second from a node.
+const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_millis(1500);
+
+/// The forgotten members, and the schedule for announcing them.
+#[derive(Debug, Default)]
+pub(super) struct Forgotten {
+    pub(super) tombstones: Tombstones,
+    announcements_left: u8,
+    last_announcement: Option<Instant>,
+    /// Whether the seeds have been resolved at least once.
+    pub(super) seeds_resolved: bool,
+}
+
+impl Forgotten {
+    /// Whether `address` belongs to a forgotten member.
+    pub(super) fn has_address(&self, address: SocketAddr) -> bool {
+        self.tombstones.iter().any(|tombstone| tombstone.identity.address == address)
+    }
+
+    /// Returns a sum over the tombstones that does not depend on their order.
+    pub(super) fn digest(&self) -> u64 {
+        let sums = self.tombstones.iter().map(|tombstone| tombstone.identity);
+        sums.map(|identity| sum_of(identity.actor, identity.generation)).fold(0, u64::wrapping_add)
+    }
+}
+
+impl GossipMachine {
+    /// Forgets `node` on all nodes, unless it is alive or suspect.
+    pub(super) fn forget(&mut self, now: Instant, node: NodeId) {
+        let gone = self.roster.rows().filter(|row| !row.state.active());
+        for member in gone.filter(|row| row.identity.actor.node == node) {
+            self.forgotten.tombstones.add(now, member);
+            self.forgotten.announcements_left = ANNOUNCEMENTS;
+        }
+        self.show_gone();
+        self.refresh_roster(now);
+    }
+
+    /// Removes forgotten members from everything that expects them back, and drops the tombstones of
+    /// members that have rejoined.
+    pub(super) fn apply_tombstones(&mut self, now: Instant) {
+        let (own, roster) = (self.driver.identity(), &self.roster);
+        let tombstones = &mut self.forgotten.tombstones;
+        let mut changed = tombstones.prune(now, |tombstone| {
+            tombstone.is_replaced_by(own) || roster.rows().any(|row| tombstone.is_refuted_by(row))
+        });
+        changed |= self.roster.remove_forgotten(|row| {
+            tombstones.iter().any(|tombstone| tombstone.covers(row.identity))
+        });
+        // A peer that still suspects the member keeps expecting it until it is declared failed.
+        let addresses = tombstones.iter().map(|tombstone| tombstone.identity.address);
+        let is_listed = |address| self.roster.rows().any(|row| row.identity.address == address);
+        let addresses: Vec<_> = addresses.filter(|address| !is_listed(*address)).collect();
+        for address in addresses {
+            self.rejoin.found(address);
+            self.forget_address(address);
+            changed |= self.isolation.remove_seed(address);
+        }
+        if changed {
+            self.persist_soon();
+            self.update_absent();
+            self.outputs.push_back(Output::Members);
+        }
+    }
+
+    /// Whether the seeds imply that a peer exists. They do not if only forgotten members remain.
+    pub(super) fn seeds_imply_peer(&self) -> bool {
+        let all_forgotten = self.forgotten.seeds_resolved
+            && self.forgotten.tombstones.iter().next().is_some()
+            && self.isolation.seeds().is_empty()
+            && self.isolation.unresolved.is_empty();
+        self.setup.seeds && !all_forgotten
+    }
+
+    /// Starts a push/pull with every peer if an announcement is due.
+    pub(super) fn announce_tombstones(&mut self, now: Instant) {
+        let forgotten = &mut self.forgotten;
+        if forgotten.announcements_left == 0
+            || forgotten.last_announcement.is_some_and(|at| now < at + ANNOUNCEMENT_INTERVAL)
+            || self.left
+        {
+            return;
+        }
+        forgotten.announcements_left -= 1;
+        forgotten.last_announcement = Some(now);
+        let peers = self.roster.rows().filter(|row| row.state.active());
+        let peers = peers.filter_map(|row| Some((row.identity.actor, row.meta.as_ref()?.sync?)));
+        let peers: Vec<_> = peers.filter(|(_, address)| self.may_open_to(*address)).collect();
+        for (peer, address) in peers {
+            self.open_stream(now, peer, address);
+        }
+    }
+}

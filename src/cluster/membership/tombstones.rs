@@ -1,0 +1,117 @@
+//! Tombstones of the members that an operator forgot. They keep a peer or a state file that still
+//! lists such a member from bringing it back.
+//!
+//! A tombstone is sent and saved as a [`Gone`] record with `forgotten` set. Its other fields describe
+//! a member that left too long ago to be listed, so a node that ignores the flag drops the member too.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use super::identity::Identity;
+use super::roster::{FAILED_KEPT, LEFT_KEPT, MemberRecord, MemberState};
+use crate::base::Actor;
+use crate::cluster::wire::records::{Gone, Meta};
+
+/// By then every node has dropped the failed member anyway.
+const LIFETIME: Duration = FAILED_KEPT;
+/// Added to a tombstone's age in its record.
+const AGE_OFFSET: Duration = LEFT_KEPT.saturating_add(Duration::from_secs(1));
+/// Beyond this number, the oldest tombstone is dropped.
+const MAX_TOMBSTONES: usize = 256;
+
+/// A forgotten member.
+#[derive(Debug)]
+pub struct Tombstone {
+    /// Its last known identity.
+    pub identity: Identity,
+    meta: Meta,
+    expires: Instant,
+}
+
+impl Tombstone {
+    /// Whether `other` is the forgotten member, or an earlier run of it.
+    pub fn covers(&self, other: Identity) -> bool {
+        self.has_node_or_address(other) && other.generation <= self.identity.generation
+    }
+
+    /// Whether `other` has joined since, with the member's node ID or address.
+    pub fn is_replaced_by(&self, other: Identity) -> bool {
+        self.has_node_or_address(other) && other.generation > self.identity.generation
+    }
+
+    /// Whether `member` shows that the forgotten node is back, or was never down.
+    pub fn is_refuted_by(&self, member: &MemberRecord) -> bool {
+        let heard_since = member.last_contact.is_some_and(|at| at + LIFETIME > self.expires);
+        let is_alive = member.state == MemberState::Alive && heard_since;
+        self.is_replaced_by(member.identity) || is_alive && self.covers(member.identity)
+    }
+
+    fn has_node_or_address(&self, other: Identity) -> bool {
+        other.actor.node == self.identity.actor.node || other.address == self.identity.address
+    }
+}
+
+/// All tombstones that a node knows.
+#[derive(Debug, Default)]
+pub struct Tombstones(BTreeMap<Actor, Tombstone>);
+
+impl Tombstones {
+    /// Adds a tombstone for `member`.
+    pub fn add(&mut self, now: Instant, member: &MemberRecord) {
+        // A member can fail before its description arrives.
+        let meta = member.meta.clone().unwrap_or_else(|| Meta {
+            actor: member.identity.actor,
+            seq: 0,
+            name: member.name().to_string(),
+            digest: String::new(),
+            version: String::new(),
+            keys: Vec::new(),
+            sync: None,
+        });
+        self.insert(Tombstone { identity: member.identity, meta, expires: now + LIFETIME });
+    }
+
+    /// Merges a tombstone from a peer or the state file, and returns whether it is new.
+    pub fn merge(&mut self, now: Instant, record: Gone) -> bool {
+        let age = Duration::from_millis(record.ago_ms).saturating_sub(AGE_OFFSET);
+        let Gone { identity, meta, .. } = record;
+        let known = self.0.get(&identity.actor).is_some_and(|known| known.covers(identity));
+        let is_new = !known && age < LIFETIME;
+        if is_new {
+            self.insert(Tombstone { identity, meta, expires: now + (LIFETIME - age) });
+        }
+        is_new
+    }
+
+    /// Drops the tombstones that have expired or that `is_obsolete` selects, and returns whether there
+    /// were any.
+    pub fn prune(&mut self, now: Instant, is_obsolete: impl Fn(&Tombstone) -> bool) -> bool {
+        let before = self.0.len();
+        self.0.retain(|_, tombstone| tombstone.expires > now && !is_obsolete(tombstone));
+        self.0.len() < before
+    }
+
+    /// Iterates over all tombstones.
+    pub fn iter(&self) -> impl Iterator<Item = &Tombstone> {
+        self.0.values()
+    }
+
+    /// Returns the tombstones as records for a peer or the state file.
+    pub fn records(&self, now: Instant) -> impl Iterator<Item = Gone> {
+        self.iter().map(move |Tombstone { identity, meta, expires }| {
+            let age = LIFETIME.saturating_sub(expires.saturating_duration_since(now));
+            let ago_ms = (age + AGE_OFFSET).as_millis() as u64;
+            Gone { identity: *identity, left: true, ago_ms, meta: meta.clone(), forgotten: true }
+        })
+    }
+
+    fn insert(&mut self, tombstone: Tombstone) {
+        self.0.insert(tombstone.identity.actor, tombstone);
+        if self.0.len() > MAX_TOMBSTONES {
+            let oldest = self.iter().min_by_key(|tombstone| tombstone.expires);
+            if let Some(actor) = oldest.map(|tombstone| tombstone.identity.actor) {
+                self.0.remove(&actor);
+            }
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! `tidegate forget`: makes the cluster stop expecting a node that is gone.
+
+use super::LOG;
+use crate::admin::commands::CommandError;
+use crate::base::events::EventKind;
+use crate::cluster::MemberView;
+use crate::node::instance::Node;
+
+impl Node {
+    /// Forgets the failed or departed members with the name, gossip address or ID `node`, and reports
+    /// an `event` for each.
+    pub(super) async fn forget_node(
+        &self,
+        node: &str,
+        event: EventKind,
+    ) -> Result<String, CommandError> {
+        let Some(cluster) = &self.cluster else {
+            let error = "this node is not in a cluster, so it has no members to forget";
+            return Err(CommandError::Conflict(error.to_owned()));
+        };
+        let members = cluster.members();
+        let mut messages = Vec::new();
+        for MemberView { name, address, node_id, .. } in select(&members, node)? {
+            if !cluster.forget(*node_id).await {
+                let error = format!("{name} is still a member; check `tidegate members` and retry");
+                return Err(CommandError::Conflict(error));
+            }
+            let message =
+                format!("{name} ({address}) is forgotten; the cluster no longer expects it");
+            tracing::info!(target: LOG, "command accepted: {message}");
+            self.rule_deps.events.tell(event, name, &message);
+            messages.push(message);
+        }
+        Ok(messages.join("\n"))
+    }
+}
+
+/// Returns the members that `node` refers to and that are gone. Several can share a name.
+fn select<'a>(members: &'a [MemberView], node: &str) -> Result<Vec<&'a MemberView>, CommandError> {
+    let matches = |member: &&MemberView| {
+        [member.name.to_string(), member.address.to_string(), member.node_id.to_string()]
+            .iter()
+            .any(|text| text == node)
+    };
+    let (live, gone): (Vec<_>, Vec<_>) =
+        members.iter().filter(matches).partition(|member| member.own || member.state.active());
+    match live.first() {
+        _ if !gone.is_empty() => Ok(gone),
+        Some(member) => Err(CommandError::Conflict(format!(
+            "cannot forget {}: it is {}; stop it with `tidegate leave`, or wait until it has failed",
+            member.name,
+            member.state.label()
+        ))),
+        None => Err(CommandError::NotFound(format!(
+            "no member is called `{}`; `tidegate members` lists the names and addresses",
+            node.escape_debug()
+        ))),
+    }
+}
