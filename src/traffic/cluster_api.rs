@@ -1,6 +1,8 @@
 //! The interface between a node's limiters and its cluster: reports out, levels in. Narrow on
 //! purpose: which node keeps the level of a key, and how it is reached, is the cluster's.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::limiter::meter::Meter;
@@ -68,6 +70,20 @@ pub trait UsageSource: Send + Sync {
     /// Has `wake` called when a threshold is passed, once between two drains: on a worker's thread,
     /// so it must be quick. Without it, thresholds are noticed by the next drain.
     fn on_urgent(&self, _wake: Box<dyn Fn() + Send + Sync>) {}
+
+    /// Moves the outcomes of requests under exact limits to `out`, oldest first.
+    #[doc(hidden)]
+    fn take_outcomes(&self, _out: &mut Vec<TokenOutcome>) {}
+
+    /// A number that changes whenever any limit admits a request.
+    #[doc(hidden)]
+    fn admissions(&self) -> u64 {
+        0
+    }
+
+    /// Passes the local buckets of all limits, of either scope, to `save` in batches.
+    #[doc(hidden)]
+    fn save_buckets(&self, _now: Instant, _save: &mut dyn FnMut(SavedBuckets)) {}
 }
 
 /// Levels in: what the cluster as a whole has left.
@@ -90,6 +106,68 @@ pub trait LevelSink: Send + Sync {
     /// How `limit` counts, its meter by ticks since `start`; `None` for a limit that this node does
     /// not have.
     fn limit_spec(&self, limit: LimitId, start: Instant) -> Option<LimitSpec>;
+
+    /// Sets whether any peer is running. Unlike the cluster size, this includes peers that are leaving.
+    #[doc(hidden)]
+    fn set_has_peers(&self, _has_peers: bool) {}
+
+    /// The limits with cluster scope. The pointer changes whenever the limits are replaced.
+    #[doc(hidden)]
+    fn catalog(&self) -> Option<Arc<LimitCatalog>> {
+        None
+    }
+
+    /// Restores saved buckets. If no limits are loaded yet, they are restored at the first load.
+    #[doc(hidden)]
+    fn restore_buckets(&self, _saved: SavedBuckets) {}
+}
+
+/// How a request under an exact limit ended.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct TokenOutcome {
+    /// What happened to the token.
+    pub token: TokenUse,
+    /// The key's usage on this node, including this request if it was admitted.
+    pub report: UsageReport,
+}
+
+/// What happened to a token of an exact limit.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TokenUse {
+    /// The request was admitted with a reserved token.
+    Taken,
+    /// The request did not use its reserved token.
+    Released,
+    /// The request was admitted from the local table, because no owner responded.
+    Unreserved,
+}
+
+/// The IDs of a node's limits with cluster scope.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LimitCatalog {
+    /// Each limit's ID, and the ID by which older nodes know that limit.
+    pub positional: BTreeMap<LimitId, LimitId>,
+    /// Positional and previous IDs, and the current ID that each stands for.
+    pub aliases: BTreeMap<LimitId, LimitId>,
+}
+
+/// Buckets from the local table of one limit.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq)]
+pub struct SavedBuckets {
+    /// The limit.
+    pub limit: LimitId,
+    /// The limit's algorithm when the buckets were saved.
+    pub algorithm: Algorithm,
+    /// The time that the other fields refer to.
+    pub at: Instant,
+    /// Time left in the fixed window. Zero for a token bucket.
+    pub window_left: Duration,
+    /// Tokens used by each key.
+    pub used: Vec<(KeyHash, f32)>,
 }
 
 /// How a limit counts.

@@ -7,6 +7,7 @@
 pub(in crate::traffic) mod counts;
 mod decision;
 pub(in crate::traffic) mod dirty_bits;
+mod exact;
 pub mod meter;
 pub(in crate::traffic) mod optimistic;
 pub(in crate::traffic) mod owner_client;
@@ -15,6 +16,7 @@ mod rate_share;
 mod refused;
 pub(in crate::traffic) mod registry;
 mod remaining;
+mod saved;
 pub(in crate::traffic) mod subject;
 pub(in crate::traffic) mod table;
 pub mod ticks;
@@ -22,7 +24,7 @@ mod usage_sync;
 
 use std::fmt;
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicU32, AtomicU64};
+use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
@@ -34,10 +36,11 @@ use super::cluster_api::{NoCluster, UsageReport};
 use super::plan::{Action, LimitKey, LimitPlan};
 use super::refusals::Refusals;
 use super::wakeup::CoalescedWakeup;
-use crate::base::KeyHash;
+use crate::base::{KeyHash, LimitId};
 use crate::base::id::stable_hash;
 use counts::{Counts, LimitCounts, add};
 use dirty_bits::DirtyBits;
+use exact::ExactChannel;
 use meter::Meter;
 use owner_client::{OwnerClient, OwnerReply, OwnerRequest};
 use queue::{Queue, QueuePlace};
@@ -105,9 +108,22 @@ pub struct Limiter {
     nodes: AtomicU32,
     /// The share of the rate that holds now, in 65536ths; 0 refuses all.
     rate_share: AtomicU32,
-    /// Strict mode: until when no owner is asked.
-    backoff_until: AtomicU64,
+    /// Set for limits with cluster scope.
+    exact: OnceLock<Arc<ExactChannel>>,
+    /// Set for the limits of HTTP rules and routes.
+    other_ids: OnceLock<OtherIds>,
     queue: Queue,
+}
+
+/// IDs by which other nodes may know a limit that is part of a list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::traffic) struct OtherIds {
+    /// The ID of the list, which is that of its rule or route.
+    pub(in crate::traffic) list: LimitId,
+    /// The ID that older nodes derive from the limit's position in the list.
+    pub(in crate::traffic) positional: LimitId,
+    /// The ID that the limit had before a reload changed it.
+    pub(in crate::traffic) previous: Option<LimitId>,
 }
 
 /// What outlives a plan.
@@ -213,7 +229,8 @@ impl Limiter {
             owner_client: OnceLock::new(),
             nodes: AtomicU32::new(1),
             rate_share: AtomicU32::new(FULL_RATE),
-            backoff_until: AtomicU64::new(0),
+            exact: OnceLock::new(),
+            other_ids: OnceLock::new(),
             queue: Queue::new(queue),
         }
     }
@@ -244,8 +261,8 @@ impl Limiter {
         self.owner_client.get().map_or(&NoCluster, |owner_client| &**owner_client)
     }
 
-    /// The decision by the owner's reply, after [`Decision::Ask`]. Where no owner replied, this
-    /// node admits for a moment by its own even share of the rate, and asks no further.
+    /// Completes a [`Decision::Ask`] with the owner's reply. If no owner replied, the local table
+    /// decides this request.
     pub fn answered(&self, request: OwnerRequest, reply: OwnerReply, now: Instant) -> Decision {
         self.finish(self.apply_reply(request, reply, now))
     }
@@ -342,6 +359,14 @@ impl Limiter {
     /// Sets the wakeup that is notified when a report becomes urgent.
     pub(super) fn set_wakeup(&self, wakeup: &Arc<CoalescedWakeup>) {
         let _ = self.wakeup.set(Arc::clone(wakeup));
+    }
+
+    pub(super) fn other_ids(&self) -> Option<OtherIds> {
+        self.other_ids.get().copied()
+    }
+
+    pub(super) fn set_other_ids(&self, ids: OtherIds) {
+        let _ = self.other_ids.set(ids);
     }
 
     /// Whether what `other` knows of its clients is this one's as well.

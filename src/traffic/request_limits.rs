@@ -11,12 +11,12 @@
 //!                                                └─ a key's owner has to be asked ─ AwaitedRequest
 //! ```
 //!
-//! Where owners have to be asked, no lock is held meanwhile, and what they grant is taken last. When
-//! another limit refuses then, the next request of the key on this node takes the granted token; if
-//! none comes, it goes back to the owner.
+//! An exact limit needs a reservation from the key's owner. No lock is held during that query, and
+//! reserved tokens are taken last. If another limit rejects the request, they are released.
 
 mod authorization_header;
 mod awaited;
+mod identity;
 mod limit;
 mod per_user;
 mod refused;
@@ -25,6 +25,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 pub use self::awaited::AwaitedRequest;
+pub use self::identity::load_limits;
 pub use self::limit::{RequestLimit, RequestLimitPlan};
 pub use self::refused::ShadowRefusals;
 use super::limiter::table::TableKey;
@@ -156,7 +157,8 @@ impl RequestLimits {
         if self.limits.is_empty() {
             return RequestDecision::Admit;
         }
-        self.finish(self.decide(0, keys, None, (RequestDecision::Admit, shadowed), now))
+        let decision = self.decide(0, keys, None, (RequestDecision::Admit, shadowed), now);
+        self.finish(decision, keys, now)
     }
 
     /// After [`RequestDecision::Ask`]: has the owners' replies, until there is a decision.
@@ -191,12 +193,20 @@ impl RequestLimits {
         let limiter = limit.limiter();
         let mut key = limiter.lock(key, now);
         if replies.is_some_and(|replies| replies.alone[at]) {
-            key = key.alone();
+            key = key.without_owner();
         }
         let grant = replies.and_then(|replies| replies.granted[at].as_ref());
         let own = if grant.is_some() { Decision::Admit } else { key.check() };
         let shadowed = limiter.plan().shadow && own != Decision::Admit;
-        let so_far = if shadowed { decision } else { decision.and(at, own) };
+        let so_far = match (decision, own) {
+            _ if shadowed => decision,
+            (RequestDecision::Ask { limit: other, .. }, Decision::Ask(request))
+                if limiter.query_order() < self.get(other).limiter().query_order() =>
+            {
+                RequestDecision::Ask { limit: at, request }
+            }
+            _ => decision.and(at, own),
+        };
         let decision = self.decide(at + 1, keys, replies, (so_far, &mut *shadowed_by), now);
         match (decision, grant) {
             (RequestDecision::Admit, _) if shadowed => {
@@ -210,8 +220,23 @@ impl RequestLimits {
         decision
     }
 
-    /// Counts a refusal; that of a client that may wait in a queue is counted there.
-    fn finish(&self, decision: RequestDecision) -> RequestDecision {
+    /// Completes a rejection and counts it, unless the request may still wait in a queue.
+    fn finish(
+        &self,
+        mut decision: RequestDecision,
+        keys: &RequestKeys,
+        now: Instant,
+    ) -> RequestDecision {
+        if matches!(decision, RequestDecision::Refuse(_)) && self.limits.len() > 1 {
+            // The owners of the other exact limits were not queried. `Retry-After` must still cover
+            // those that are known to be exhausted.
+            for (index, (limit, key)) in self.limits.iter().zip(keys.0).enumerate() {
+                if let Some(key) = key.filter(|_| !limit.plan().limit.shadow) {
+                    let cached = limit.limiter().lock(key, now).without_owner().check();
+                    decision = decision.and(index, cached);
+                }
+            }
+        }
         if let RequestDecision::Refuse(LimitExceeded { limit, .. }) = decision {
             let limiter = self.get(limit).limiter();
             if !matches!(limiter.plan().action, Action::Delay { .. }) {

@@ -1,7 +1,9 @@
-//! Rate limits over the cluster: each node reports its use of a key to the key's owners, and they
-//! answer with the key's level.
+//! Cluster-wide rate limits. Two owners keep the usage of each key. Optimistic limits report to them
+//! in the background, and exact limits reserve each token before they admit a request.
 
 pub(in crate::cluster) mod bf16;
+mod claim;
+mod links;
 pub mod newcomers;
 pub(in crate::cluster) mod owner_client;
 pub mod owner_link;
@@ -9,4 +11,12 @@ pub mod owner_table;
 pub mod owners;
 pub mod reporters;
 pub mod requests;
+mod reservations;
 pub mod sync;
+pub mod usage_file;
+pub(in crate::cluster) mod usage_store;
+
+use crate::base::{KeyHash, LimitId};
+
+/// One key of one limit.
+type LimitedKey = (LimitId, KeyHash);

@@ -13,7 +13,7 @@ use crate::base::time;
 use crate::traffic::{OwnerClient, OwnerFuture, OwnerReply, OwnerRequest};
 
 /// Requests that may wait for the agent.
-const MOST_WAITING: usize = 1024;
+const MOST_WAITING: usize = 16_384;
 /// How much longer than the machine a worker waits: then the agent itself stands still.
 const GRACE: Duration = Duration::from_millis(10);
 /// An agent that did not run for so long counts as gone. One that is only late, on a machine that
@@ -66,15 +66,15 @@ impl OwnerClient for RequestQueue {
         }
         let patience = Duration::from_micros(self.clock.patience.load(Ordering::Relaxed));
         Box::pin(async move {
+            let mut seemed_gone = false;
             loop {
                 match timeout(patience + GRACE, &mut answered).await {
                     Ok(Ok(answer)) => return answer,
-                    // The agent begins anew.
+                    // The agent is restarting.
                     Ok(Err(_)) => return self.clock.fail(),
-                    Err(_)
-                        if matches!(ask, OwnerRequest::Permits { .. }) && !self.clock.is_gone() => {
-                    }
-                    Err(_) => return self.clock.fail(),
+                    Err(_) if seemed_gone && self.clock.is_gone() => return self.clock.fail(),
+                    // After the whole process was frozen, a worker can wake up before the agent.
+                    Err(_) => seemed_gone = self.clock.is_gone(),
                 }
             }
         })
@@ -137,19 +137,17 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_request_for_permits_waits_for_an_agent_that_is_late() {
-        let (queue, mut requests, clock) = RequestQueue::open();
-        clock.record_run(Duration::from_millis(20));
-        let (got, ()) = tokio::join!(queue.ask(ASK), async {
-            let (_, answer) = requests.recv().await.unwrap();
-            sleep(Duration::from_millis(200)).await;
-            answer.send(OwnerReply::Granted { level: 0.0 }).unwrap();
-        });
-        assert_eq!((got, clock.failures()), (OwnerReply::Granted { level: 0.0 }, (0, 0)));
-        let began = tokio::time::Instant::now();
-        assert_eq!(queue.ask(TOKEN).await, OwnerReply::Nobody);
-        assert!(began.elapsed() <= Duration::from_millis(31), "{:?}", began.elapsed());
-        assert_eq!(clock.failures(), (0, 1));
+    async fn a_request_waits_for_an_agent_that_is_late() {
+        for request in [ASK, TOKEN] {
+            let (queue, mut requests, clock) = RequestQueue::open();
+            clock.record_run(Duration::from_millis(20));
+            let (got, ()) = tokio::join!(queue.ask(request), async {
+                let (_, answer) = requests.recv().await.unwrap();
+                sleep(Duration::from_millis(200)).await;
+                answer.send(OwnerReply::Granted { level: 0.0 }).unwrap();
+            });
+            assert_eq!((got, clock.failures()), (OwnerReply::Granted { level: 0.0 }, (0, 0)));
+        }
     }
 
     #[tokio::test(start_paused = true)]

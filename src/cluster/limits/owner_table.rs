@@ -5,12 +5,12 @@
 //!   report of an actor ─▶ row (its counter) ─ news ─▶ the key's level ─▶ reporters that need it
 //!
 //!   head  │ key 8 │ used 8 │ first row 4 │ new since 4 │ low sent 4 │ excess 2 │ changed 1 │   32 B per key
-//!   row   │ total 4 │ next 4 │ sent level 4 │ reported at 4 │ actor 2 │ rate 2 │ sent at 2 │   24 B per actor
+//!   row   │ total 4 │ share 4 │ next 4 │ sent level 4 │ reported at 4 │ actor 2 │ rate 2 │ sent at 2 │   28 B per actor
 //! ```
 //!
 //! A key is kept as long as its bucket is not full or some node reports it, and so are its rows: a
-//! total is only worth something beside the one that was known before. When a set of heads is full
-//! its fullest bucket goes, as in the table of the limiter; when there is no row left, a reporter
+//! total is only worth something beside the one that was known before. When the table is full,
+//! a key with little usage is evicted, as in the table of the limiter; when there is no row left, a reporter
 //! that was silent for longer gives way, and comes back as a newcomer, counted by its recent use.
 //!
 //! A table that gets its first report of a key does not know what the owner before knew. So for
@@ -18,6 +18,7 @@
 //! reported, and the lowest that a reporter holds, less what is newly spent. The lower one counts.
 //! A [copy](KeyCopy) from the owner before ends this.
 
+mod admissions;
 mod copies;
 mod messages;
 mod room;
@@ -26,6 +27,7 @@ mod table_time;
 #[cfg(test)]
 mod tests;
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use self::messages::PAUSE;
@@ -86,14 +88,15 @@ struct Head {
 #[derive(Debug)]
 pub struct OwnerTable {
     secret: u64,
-    /// Whole sets.
     heads: Vec<Head>,
-    /// Most keys.
-    most: usize,
+    /// The position of each key in `heads`.
+    index: HashMap<u64, u32>,
+    /// Unused positions in `heads`.
+    free: Vec<u32>,
+    max_keys: usize,
     rows: Rows,
     changed: Vec<KeySlot>,
     sweep_at: usize,
-    held: usize,
     silence: Duration,
     /// For how long the level of a new key is adopted from its reporters.
     adopting: Duration,
@@ -102,18 +105,18 @@ pub struct OwnerTable {
 }
 
 impl OwnerTable {
-    /// Room for `keys` keys and as many rows as twice that; `secret` is this node's alone. A key
+    /// Creates a table for up to `keys` keys; `secret` is this node's alone. A key
     /// that changes is reported every `interval` at least.
     pub fn new(keys: usize, secret: u64, interval: Duration) -> Self {
-        let most = room::whole_sets(keys);
         OwnerTable {
             secret,
-            heads: vec![Head::default(); most.min(room::FEW)],
-            most,
+            heads: Vec::new(),
+            index: HashMap::new(),
+            free: Vec::new(),
+            max_keys: keys.max(1),
             rows: Rows::new(),
             changed: Vec::new(),
             sweep_at: 0,
-            held: 0,
             silence: SILENCE.max(2 * interval),
             adopting: 2 * interval,
             untracked: 0,
@@ -143,6 +146,7 @@ impl OwnerTable {
             self.untracked += 1;
             return None;
         };
+        self.subtract_refill(now, meter, at);
         let first = self.heads[at].first;
         let gone = self.rows.find(first, reporter).map(|row| since(row.reported_at, now.stamp()));
         // What a reporter took leaks slower from its own count than it comes back to the bucket.
@@ -155,6 +159,7 @@ impl OwnerTable {
             Some(gone) if known => self.take_old(now, meter, at, (news, report.recent), gone),
             _ => 0,
         };
+        self.add_share(at, reporter, news - old);
         let head = &mut self.heads[at];
         head.used = meter.debit(head.used, now.ticks, f64::from(news - old));
         if !std::mem::replace(&mut head.changed, true) {
@@ -165,7 +170,7 @@ impl OwnerTable {
     }
 
     /// Folds a report, then grants the reporter one token more, or not; returns that, and what is
-    /// left. `None` when there is no room for the key.
+    /// left. `reserved` tokens are not available. `None` when there is no room for the key.
     pub fn grant(
         &mut self,
         now: TableTime,
@@ -173,16 +178,18 @@ impl OwnerTable {
         (key, reporter): (KeyHash, Reporter),
         report: CounterReport,
         held: Option<f32>,
+        reserved: u32,
     ) -> Option<(bool, f64)> {
         let slot = self.fold(now, meter, (key, reporter, true), report, held)?;
         let at = self.find(slot)?;
-        let granted = self.level(now, meter, at) >= 1.0;
+        let granted = self.level(now, meter, at) - f64::from(reserved) >= 1.0;
         if granted {
             let head = &mut self.heads[at];
             head.used = meter.debit(head.used, now.ticks, 1.0);
             // It is counted here already when the reporter reports it.
             if let Some(row) = self.rows.find_mut(head.first, reporter) {
                 row.counter.grow();
+                row.share += 1.0;
             }
         }
         Some((granted, self.level(now, meter, at)))
@@ -196,7 +203,7 @@ impl OwnerTable {
 
     /// Keys held, and rows.
     pub fn held(&self) -> (usize, usize) {
-        (self.held, self.rows.held())
+        (self.index.len(), self.rows.held())
     }
 
     /// Whether a row names `reporter`.
@@ -206,7 +213,8 @@ impl OwnerTable {
 
     /// Bytes at present.
     pub fn bytes(&self) -> usize {
-        self.heads.capacity() * size_of::<Head>() + self.rows.bytes()
+        let index = self.index.capacity() * (size_of::<(u64, u32)>() + 1);
+        self.heads.capacity() * size_of::<Head>() + index + self.rows.bytes()
     }
 
     /// Merges a report into its row; the news, and whether the reporter was known and not silent.
@@ -325,6 +333,13 @@ impl KeySlot {
     fn of(key: KeyHash) -> KeySlot {
         // 0 is no key.
         KeySlot(key.0.max(1))
+    }
+}
+
+/// Makes room for one more item. The capacity doubles as usual, but does not grow past `max`.
+fn grow_within<T>(items: &mut Vec<T>, max: usize) {
+    if items.len() == items.capacity() {
+        items.reserve_exact(items.len().min(max.saturating_sub(items.len())).max(1));
     }
 }
 

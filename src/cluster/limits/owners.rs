@@ -2,12 +2,20 @@
 //! limits. No node is special: each owns its share of the keys, and when a member comes or goes only
 //! that member's share moves.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use crate::base::id::stable_hash;
 use crate::base::{Actor, KeyHash, LimitId};
 
 /// The members that share, this node included, as every node that sees them agrees.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Owners(Vec<Actor>);
+pub struct Owners {
+    members: Vec<Actor>,
+    /// IDs that select a limit's owners instead of its own ID. Legacy nodes know only positional IDs,
+    /// so all nodes place keys by those while a legacy node is running.
+    placement: Arc<BTreeMap<LimitId, LimitId>>,
+}
 
 /// A key's owners: the one that is meant by *the owner*, here the primary, and its backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,17 +29,47 @@ pub struct KeyOwners {
 impl Owners {
     /// Of these members.
     pub fn new(members: impl IntoIterator<Item = Actor>) -> Self {
-        Owners(members.into_iter().collect())
+        Owners { members: members.into_iter().collect(), placement: Arc::default() }
+    }
+
+    /// Returns the same members, with the keys of some limits placed by other IDs.
+    pub fn with_placement(&self, placement: BTreeMap<LimitId, LimitId>) -> Self {
+        Owners { members: self.members.clone(), placement: Arc::new(placement) }
+    }
+
+    /// Returns the same placement with other members.
+    pub fn with_members(&self, members: impl IntoIterator<Item = Actor>) -> Self {
+        Owners { placement: Arc::clone(&self.placement), ..Owners::new(members) }
+    }
+
+    /// A digest that is equal on nodes which have the same members and kind of placement.
+    pub fn digest(&self) -> u32 {
+        let members = self.members.iter().map(|member| mix(member.node.0 ^ mix(member.boot.bits())));
+        members.fold(u64::from(self.placement.is_empty()), u64::wrapping_add) as u32
+    }
+
+    /// The member with the highest rank for `key` among those that are `usable`.
+    pub fn first_usable(
+        &self,
+        limit: LimitId,
+        key: KeyHash,
+        usable: impl Fn(Actor) -> bool,
+    ) -> Option<Actor> {
+        self.scores(limit, key).filter(|(_, member)| usable(*member)).max().map(|(_, member)| member)
+    }
+
+    fn scores(&self, limit: LimitId, key: KeyHash) -> impl Iterator<Item = (u64, Actor)> {
+        let limit = self.placement.get(&limit).unwrap_or(&limit);
+        let key = stable_hash(limit.0, &key.0.to_le_bytes());
+        // The score ignores the boot ID, so a node that restarts gets its own keys back.
+        self.members.iter().map(move |member| (mix(key ^ mix(member.node.0)), *member))
     }
 
     /// The owners of `key`; `None` without members. Linear in the number of members.
     pub fn of(&self, limit: LimitId, key: KeyHash) -> Option<KeyOwners> {
-        let key = stable_hash(limit.0, &key.0.to_le_bytes());
         let mut best: Option<(u64, Actor)> = None;
         let mut second: Option<(u64, Actor)> = None;
-        for &member in &self.0 {
-            // By node, not by boot: a node that restarts with its id gets its own keys back.
-            let scored = Some((mix(key ^ mix(member.node.0)), member));
+        for scored in self.scores(limit, key).map(Some) {
             if scored > best {
                 (best, second) = (scored, best);
             } else if scored > second {
@@ -43,7 +81,19 @@ impl Owners {
 
     /// The members.
     pub fn members(&self) -> &[Actor] {
-        &self.0
+        &self.members
+    }
+}
+
+impl KeyOwners {
+    /// The primary, then the backup if there is one.
+    pub fn iter(self) -> impl Iterator<Item = Actor> + Clone {
+        std::iter::once(self.primary).chain(self.backup)
+    }
+
+    /// Whether `member` is the primary or the backup.
+    pub fn contains(self, member: Actor) -> bool {
+        self.iter().any(|owner| owner == member)
     }
 }
 

@@ -1,6 +1,8 @@
-//! Pending requests of this node's workers: each is answered once, and waits for a bounded time.
+//! Pending requests of this node's workers: each gets exactly one reply.
+//!
+//! Requests for permits time out here. Requests for tokens time out in their claim.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use crate::traffic::{OwnerReply, OwnerRequest};
@@ -10,9 +12,8 @@ const MOST_OPEN: usize = 16_384;
 /// A request waits at least so long per round trip that it may need, however short those are: a
 /// peer's agent has other work as well.
 const LEAST: Duration = Duration::from_millis(5);
-/// An owner may grant a token after its request has ended, and that one is lost until it is
-/// refilled: so the answer is given time to be late.
-const LATE: Duration = Duration::from_millis(50);
+/// Minimum interval at which a waiting worker checks that the agent is still running.
+const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// No round trip that is worth waiting for is longer.
 const LONGEST: Duration = Duration::from_millis(100);
 /// Permits are waited for until the owner answers that there are none, or another node has taken
@@ -37,40 +38,21 @@ pub struct RequestCounts {
 }
 
 /// The requests that are open.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct PendingRequests {
-    open: HashMap<RequestId, Instant>,
-    /// By kind of request, so that each queue is in order of time: tokens, permits.
-    queues: [VecDeque<(Instant, RequestId)>; 2],
+    open: HashSet<RequestId>,
+    /// Deadlines of the requests for permits, earliest first.
+    deadlines: VecDeque<(Instant, RequestId)>,
     /// The slowest round trip to a peer lately, smoothed.
     round_trip: Duration,
     /// Counters since start.
     pub counts: RequestCounts,
 }
 
-impl Default for PendingRequests {
-    fn default() -> Self {
-        PendingRequests {
-            open: HashMap::new(),
-            queues: Default::default(),
-            round_trip: Duration::ZERO,
-            counts: RequestCounts::default(),
-        }
-    }
-}
-
 impl PendingRequests {
-    /// How long such a request waits.
-    pub fn patience(&self, request: &OwnerRequest) -> Duration {
-        match request {
-            OwnerRequest::Token(_) => LATE.max(self.round_trip.clamp(LEAST, LONGEST) * 2),
-            OwnerRequest::Permits { .. } => SUCCEEDED,
-        }
-    }
-
-    /// How long a request waits when all nodes are well.
+    /// How long a request waits when all nodes are healthy.
     pub fn usual_patience(&self) -> Duration {
-        LATE.max(self.round_trip.clamp(LEAST, LONGEST) * 4)
+        MIN_CHECK_INTERVAL.max(self.round_trip.clamp(LEAST, LONGEST) * 4)
     }
 
     /// Records a round trip to some peer. The smoothed value rises at once and falls slowly.
@@ -84,28 +66,28 @@ impl PendingRequests {
         self.round_trip
     }
 
-    /// Opens a request; returns when it ends at the latest, or `None` when too many are open.
-    pub fn open(&mut self, now: Instant, id: RequestId, request: &OwnerRequest) -> Option<Instant> {
+    /// Opens a request. Returns `false` if too many are open.
+    pub fn open(&mut self, now: Instant, id: RequestId, request: &OwnerRequest) -> bool {
         self.counts.asked += 1;
         if self.open.len() >= MOST_OPEN {
             self.counts.unanswered += 1;
-            return None;
+            return false;
         }
-        let until = now + self.patience(request);
-        self.open.insert(id, until);
-        self.queues[usize::from(matches!(request, OwnerRequest::Permits { .. }))]
-            .push_back((until, id));
-        Some(until)
+        self.open.insert(id);
+        if matches!(request, OwnerRequest::Permits { .. }) {
+            self.deadlines.push_back((now + SUCCEEDED, id));
+        }
+        true
     }
 
     /// Whether a request still waits.
     pub fn is_open(&self, id: RequestId) -> bool {
-        self.open.contains_key(&id)
+        self.open.contains(&id)
     }
 
     /// Closes a request that has its `answer`; whether it was still open.
     pub fn close(&mut self, id: RequestId, answer: &OwnerReply) -> bool {
-        if self.open.remove(&id).is_none() {
+        if !self.open.remove(&id) {
             return false;
         }
         match answer {
@@ -118,23 +100,20 @@ impl PendingRequests {
 
     /// When the next open request ends.
     pub fn due(&self) -> Option<Instant> {
-        self.queues.iter().filter_map(|queue| queue.front()).map(|(until, _)| *until).min()
+        self.deadlines.front().map(|(until, _)| *until)
     }
 
     /// Closes requests whose time is over, and returns them.
     pub fn expire(&mut self, now: Instant) -> Vec<RequestId> {
         let mut expired = Vec::new();
-        for queue in &mut self.queues {
-            while let Some(&(until, id)) = queue.front() {
-                // Answered ones stay in the queue until their time comes.
-                if until > now && self.open.contains_key(&id) {
-                    break;
-                }
-                queue.pop_front();
-                if self.open.remove(&id).is_some() {
-                    self.counts.unanswered += 1;
-                    expired.push(id);
-                }
+        while let Some(&(until, id)) = self.deadlines.front() {
+            if until > now && self.open.contains(&id) {
+                break;
+            }
+            self.deadlines.pop_front();
+            if self.open.remove(&id) {
+                self.counts.unanswered += 1;
+                expired.push(id);
             }
         }
         expired
@@ -161,8 +140,9 @@ mod tests {
     #[test]
     fn a_request_is_answered_once_or_ends_by_itself() {
         let (mut requests, now) = (PendingRequests::default(), time::now());
-        let until = requests.open(now, RequestId(1), &PERMITS).unwrap();
-        requests.open(now, RequestId(2), &PERMITS).unwrap();
+        let until = now + SUCCEEDED;
+        assert!(requests.open(now, RequestId(1), &PERMITS));
+        assert!(requests.open(now, RequestId(2), &PERMITS));
         assert!(requests.close(RequestId(1), &OwnerReply::Granted { level: 0.0 }));
         assert!(
             !requests.close(RequestId(1), &OwnerReply::Granted { level: 0.0 }),
@@ -177,33 +157,32 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_waited_for_less_long_than_permits_and_neither_holds_up_the_other() {
+    fn a_request_for_a_token_has_no_deadline_here() {
         let (mut requests, now) = (PendingRequests::default(), time::now());
-        let permits = requests.open(now, RequestId(1), &PERMITS).unwrap();
-        let token = requests.open(now, RequestId(2), &TOKEN).unwrap();
-        assert_eq!((token - now, permits - now), (LATE, SUCCEEDED));
-        assert_eq!(requests.expire(token), [RequestId(2)]);
+        assert!(requests.open(now, RequestId(1), &TOKEN));
+        assert_eq!(requests.expire(now + 10 * SUCCEEDED), []);
+        assert!(requests.is_open(RequestId(1)));
     }
 
     #[test]
-    fn patience_follows_the_slowest_round_trip_within_bounds() {
+    fn the_usual_wait_follows_the_slowest_round_trip_within_bounds() {
         let mut requests = PendingRequests::default();
         requests.record_round_trip(Duration::from_millis(30));
-        assert_eq!(requests.patience(&TOKEN), Duration::from_millis(60));
+        assert_eq!(requests.usual_patience(), Duration::from_millis(120));
         requests.record_round_trip(Duration::from_millis(1));
-        assert!(requests.patience(&TOKEN) > Duration::from_millis(50), "it falls slowly");
+        assert!(requests.usual_patience() > Duration::from_millis(100), "it falls slowly");
         requests.record_round_trip(Duration::from_secs(5));
-        assert_eq!(requests.patience(&TOKEN), 2 * LONGEST);
+        assert_eq!(requests.usual_patience(), 4 * LONGEST);
     }
 
     #[test]
     fn too_many_requests_are_not_taken() {
         let (mut requests, now) = (PendingRequests::default(), time::now());
         let taken = (0..MOST_OPEN as u64 + 5)
-            .filter(|n| requests.open(now, RequestId(*n), &PERMITS).is_some())
+            .filter(|n| requests.open(now, RequestId(*n), &PERMITS))
             .count();
         assert_eq!((taken, requests.counts.unanswered), (MOST_OPEN, 5));
         assert_eq!(requests.expire(now + Duration::from_secs(1)).len(), MOST_OPEN);
-        assert!(requests.queues.iter().all(VecDeque::is_empty));
+        assert!(requests.deadlines.is_empty());
     }
 }

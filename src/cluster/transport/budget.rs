@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use crate::base::Actor;
 
 /// Datagrams a second that one member may send us.
-const PER_PEER: u32 = 2000;
+const PER_PEER: u32 = 10_000;
 /// Datagrams a second that a node may send.
 const MOST_DATAGRAMS: f64 = 10_000.0;
 /// Datagrams a second of all that are not members together.

@@ -21,6 +21,7 @@ pub mod records;
 pub mod seal;
 pub mod stream;
 mod text;
+pub mod usage;
 
 pub use head::{ANSWER, ANYONE, Head};
 pub use plain::{PlainCodec, PlainDatagram};

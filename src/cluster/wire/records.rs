@@ -24,6 +24,7 @@ use super::permits::{
     BandwidthReport, BandwidthShares, PermitGrants, PermitPing, PermitRecords, PermitReport,
     PullPermitRecords,
 };
+use super::usage::UsageMessage;
 
 pub use calls::{AnswerPart, MOST_PIECE, MOST_QUESTION, Question};
 pub use circuits::{CircuitRow, CircuitRows};
@@ -122,6 +123,8 @@ table! {
         24 = TokenReply(TokenReply);
         /// Records of keys, for their new owner.
         25 = KeyRecords(KeyRecords);
+        /// A request or response about the usage of rate limits.
+        26 = Usage(UsageMessage);
         /// Request to prove that a boot lives.
         30 = SessionChallenge(SessionChallenge);
         /// Notice that two boots of one node live.

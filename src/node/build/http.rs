@@ -7,7 +7,7 @@ use std::sync::Arc;
 use crate::net::prefetch;
 use crate::proxy::http_plan::{HttpPlan, RouteAction, RoutePlan};
 use crate::proxy::{HttpFault, HttpRule, Route, RouteParts, Rule, RulePlan};
-use crate::traffic::request_limits::{RequestLimit, RequestLimitPlan};
+use crate::traffic::request_limits::{RequestLimit, RequestLimitPlan, load_limits};
 use crate::traffic::{ClientPacers, ConnectionCaps, Rates};
 use crate::upstream::{Pool, PoolPlan};
 
@@ -28,9 +28,7 @@ pub(super) fn build(
     deps: &RuleDeps,
 ) -> Result<HttpRule, HttpFault> {
     let before = Before::new(old);
-    let limits = |plans: &[RequestLimitPlan]| -> Vec<_> {
-        plans.iter().map(|plan| before.limit(plan, deps)).collect()
-    };
+    let limits = |plans: &[RequestLimitPlan]| before.limits(plans, deps);
     let mut auth = Authenticators::new(before.rule, deps);
     let of_rule = limits(&http.rate_limits);
     let routes = http.routes.iter().map(|route| RouteParts {
@@ -67,7 +65,7 @@ pub(super) fn build(
 /// What the rule had before.
 struct Before<'a> {
     pools: HashMap<&'a str, &'a Arc<Pool>>,
-    limits: HashMap<u64, &'a Arc<RequestLimit>>,
+    limits: Vec<&'a Arc<RequestLimit>>,
     rule: Option<&'a HttpRule>,
     plan: Option<&'a RulePlan>,
 }
@@ -80,7 +78,7 @@ impl<'a> Before<'a> {
         let limits = rule.into_iter().flat_map(|rule| rule.limits());
         Before {
             pools: pools.map(|pool| (&*pool.plan().rule.0, pool)).collect(),
-            limits: limits.map(|limit| (limit.plan().limit.id.0, limit)).collect(),
+            limits: limits.collect(),
             rule,
             plan: old.map(|old| &old.plan),
         }
@@ -93,15 +91,10 @@ impl<'a> Before<'a> {
         }
     }
 
-    fn limit(&self, next: &RequestLimitPlan, deps: &RuleDeps) -> Arc<RequestLimit> {
-        match self.limits.get(&next.limit.id.0) {
-            Some(old) if old.plan() == next => Arc::clone(old),
-            Some(old) => Arc::new(old.succeed(next.clone(), clock_origin())),
-            None => {
-                let keys = (deps.salt, deps.secret);
-                Arc::new(RequestLimit::new(next.clone(), keys, clock_origin(), prefetch))
-            }
-        }
+    fn limits(&self, plans: &[RequestLimitPlan], deps: &RuleDeps) -> Vec<Arc<RequestLimit>> {
+        let (keys, origin) = ((deps.salt, deps.secret), clock_origin());
+        let create = |plan| RequestLimit::new(plan, keys, origin, prefetch);
+        load_limits(plans, &self.limits, origin, create)
     }
 
     fn caps(&self, plan: &RoutePlan, prefix: u8, deps: &RuleDeps) -> Option<Arc<ConnectionCaps>> {

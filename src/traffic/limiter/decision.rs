@@ -1,11 +1,9 @@
-//! The decision of one limit about one client: at once, by the limiter's table, or by the word of
-//! the key's owner.
+//! The decision of one limit about one client.
 //!
-//! A token that an owner has granted is counted there from then on. Where it is not taken after all
-//! (another limit of the same request has refused), the key's slot remembers it: the next request
-//! takes it without asking, as long as it has not come back to the bucket by itself meanwhile.
+//! An optimistic limit decides from its local table. An exact limit asks the key's owner to reserve a
+//! token, and then reports whether the request used it. For an exact limit, the local table is only a
+//! cache: it supplies response headers, repeats a recent denial, and decides if no owner responds.
 
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use parking_lot::MutexGuard;
@@ -14,48 +12,47 @@ use super::counts::add;
 use super::meter::{BucketState, Meter};
 use super::owner_client::{OwnerReply, OwnerRequest};
 use super::subject::LimitSubject;
-use super::table::{Entry, Insertion, MOST_UNUSED, Shard, Spot, TableKey};
-use super::ticks::{Ticks, duration, ticks_of};
+use super::table::{Entry, Insertion, Shard, Spot, TableKey};
+use super::ticks::{Ticks, duration};
+use super::usage_sync::milliseconds;
 use super::{Limiter, optimistic};
 use crate::base::KeyHash;
-use crate::traffic::cluster_api::UsageReport;
+use crate::traffic::cluster_api::{TokenOutcome, TokenUse, UsageReport};
 use crate::traffic::plan::Consistency;
 
-/// For how long no owner is asked after one has not answered.
-const OWNER_BACKOFF: Duration = Duration::from_millis(25);
-/// The wait of clients that are refused whatever their bucket says.
-const DENIED_RETRY: Duration = Duration::from_secs(1);
+/// How long an owner's denial is repeated without another query, in milliseconds. The cached level can
+/// be too low, for example after a partition heals, so it is not trusted for a whole window.
+const DENIAL_TTL: u32 = 1000;
 
-const DENIED: Decision = Decision::Refuse { retry_after: DENIED_RETRY };
+/// The decision while `on_isolated: deny` applies.
+const DENIED: Decision = Decision::Refuse { retry_after: Duration::from_secs(1) };
 
 /// The decision about a connection.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Decision {
-    /// It is admitted.
+    /// The connection is admitted.
     Admit,
-    /// It is refused for now.
+    /// The connection is rejected.
     Refuse {
-        /// When there will be a token, if no other connection takes it.
+        /// Time until the next token is available, if no other connection takes it.
         retry_after: Duration,
     },
-    /// The key's owner has to be asked for a token: [`OwnerClient::ask`](crate::traffic::OwnerClient::ask)
-    /// it, and pass the reply to [`Limiter::answered`].
+    /// The key's owner must grant a token. Pass the request to
+    /// [`OwnerClient::ask`](crate::traffic::OwnerClient::ask), and the reply to [`Limiter::answered`].
     Ask(OwnerRequest),
 }
 
-/// How a key is decided about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mode {
-    /// By the table, at once.
-    Table,
-    /// Its owner is asked.
-    Owner,
-    /// By this node's even share of the rate, as no owner has replied.
-    EvenShare,
+    /// The local table decides.
+    Optimistic,
+    /// The key's owner decides.
+    Exact,
+    /// The limit is exact, but the local table decides.
+    Fallback,
 }
 
-/// A key whose shard of the table is locked: what is found out about it holds until this is
-/// dropped.
+/// A key whose shard is locked, so that its state cannot change between a check and a take.
 pub(in crate::traffic) struct LockedKey<'a> {
     limiter: &'a Limiter,
     shard: MutexGuard<'a, Shard>,
@@ -65,17 +62,16 @@ pub(in crate::traffic) struct LockedKey<'a> {
     now: Ticks,
 }
 
-/// A token that a key's owner has granted, not taken yet.
+/// A token that the key's owner has reserved for one request.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::traffic) struct Grant {
-    report: UsageReport,
+    /// Tokens left once this one is taken.
     level: f64,
-    /// When it was granted.
-    at: Ticks,
+    granted_at: Ticks,
 }
 
 impl Limiter {
-    /// As [`Limiter::admit`], without counting refusals.
+    /// Like [`Limiter::admit`], but does not count rejections.
     pub(super) fn decide(&self, client: LimitSubject<'_>, now: Instant) -> Decision {
         match self.key_of(client) {
             Some(key) => self.lock(TableKey::new(key.0), now).take(),
@@ -83,149 +79,177 @@ impl Limiter {
         }
     }
 
-    /// As [`Limiter::answered`], without counting refusals.
+    /// Like [`Limiter::answered`], but does not count rejections.
     pub(super) fn apply_reply(
         &self,
         request: OwnerRequest,
         reply: OwnerReply,
         now: Instant,
     ) -> Decision {
-        let OwnerRequest::Token(report) = request else {
-            return Decision::Refuse { retry_after: DENIED_RETRY };
-        };
+        let OwnerRequest::Token(report) = request else { return DENIED };
         let key = self.lock(TableKey::new(report.key.0), now);
         match reply {
             OwnerReply::Granted { level } => {
-                let grant = key.grant(report, level);
+                let grant = key.grant(level);
                 key.take_granted(&grant)
             }
-            OwnerReply::Refused { level } => key.refused(report, level),
-            OwnerReply::Nobody => key.unanswered().take(),
+            OwnerReply::Refused { level } => key.denied(level),
+            OwnerReply::Nobody => key.without_owner().take(),
         }
     }
 
-    /// Fetches what a decision about `key` will read in a moment.
+    /// Prefetches the memory that a decision about `key` will read.
     pub(in crate::traffic) fn prefetch(&self, key: TableKey) {
         self.state.table.prefetch(self.state.table.spot(key));
     }
 
-    /// Locks the shard of `key`, to decide about it at `now`.
+    /// Locks the shard of `key` for a decision at `now`.
     pub(in crate::traffic) fn lock(&self, key: TableKey, now: Instant) -> LockedKey<'_> {
         let table = &self.state.table;
         let at = table.spot(key);
         table.prefetch(at);
         let now = self.ticks(now);
-        let mode = match self.strict() {
-            false => Mode::Table,
-            true if now < self.backoff_until.load(Ordering::Relaxed) => Mode::EvenShare,
-            true => Mode::Owner,
-        };
+        let mode = if self.is_exact() { Mode::Exact } else { Mode::Optimistic };
         LockedKey { limiter: self, shard: table.lock(at), at, key, mode, now }
     }
 
-    /// Whether an owner has to be asked. A shadow never waits.
-    pub(super) fn strict(&self) -> bool {
-        let (nodes, meter) = (self.nodes(), &self.spec.meter);
-        let tiny = || !optimistic::bound_holds(meter, nodes);
+    /// Sort key for the owner queries of one request. The limit that refills fastest goes first,
+    /// because it rejects most of a burst. All nodes use the same order, so two requests never wait
+    /// for each other's reservations.
+    pub(in crate::traffic) fn query_order(&self) -> (Ticks, u64) {
+        (self.spec.meter.period(), self.plan.id.0)
+    }
+
+    /// Whether the key's owner must grant each token. A shadow limit never waits for it.
+    fn is_exact(&self) -> bool {
+        let nodes = match self.nodes() {
+            // A peer that is leaving no longer counts as a node, but it still admits requests.
+            1 if self.exact.get().is_some_and(|exact| exact.has_peers()) => 2,
+            nodes => nodes,
+        };
         nodes > 1
             && !self.plan.shadow
             && match self.plan.sharing.consistency {
-                Consistency::Auto => tiny(),
+                Consistency::Auto => !optimistic::bound_holds(&self.spec.meter, nodes),
                 Consistency::Optimistic => false,
                 Consistency::Strict => true,
             }
     }
+
+    /// Queues an outcome for the cluster. Returns `false` if there is no cluster or the queue is full.
+    fn report_outcome(&self, token: TokenUse, report: UsageReport) -> bool {
+        self.exact.get().is_some_and(|exact| exact.push(TokenOutcome { token, report }))
+    }
+
+    /// Counts an admission by an exact limit in `entry`, and reports it.
+    fn record_exact(
+        &self,
+        token: TokenUse,
+        (key, mut entry): (TableKey, Entry<'_>),
+        meter: &Meter,
+        (at, now): (Spot, Ticks),
+    ) {
+        entry.slot.own = meter.add_own(entry.slot.own, now, self.nodes());
+        entry.count();
+        let Entry { slot, reports } = entry;
+        reports.ack(slot, 0);
+        if self.report_outcome(token, self.report_of(key, slot, reports, meter, now)) {
+            slot.mark_reported(milliseconds(now));
+        } else {
+            self.state.dirty.mark(at.mark());
+        }
+    }
 }
 
 impl LockedKey<'_> {
-    /// What [`LockedKey::take`] would decide; takes no token.
+    /// Returns what [`LockedKey::take`] would decide, without taking a token.
     pub(in crate::traffic) fn check(&mut self) -> Decision {
         let Some(meter) = self.meter() else { return DENIED };
-        match self.mode {
-            Mode::Table => match self.shard.find(self.at, self.key) {
-                Some(entry) => match meter.take(entry.slot.used, self.now) {
-                    Ok(_) => Decision::Admit,
-                    Err(early) => Decision::Refuse { retry_after: duration(early) },
-                },
-                None => Decision::Admit,
-            },
-            Mode::Owner => self.ask_owner(&meter),
-            Mode::EvenShare => match self.share(&meter) {
-                Ok(_) => Decision::Admit,
-                Err(retry_after) => Decision::Refuse { retry_after },
-            },
+        let (limiter, key, now) = (self.limiter, self.key, self.now);
+        let exact = self.mode == Mode::Exact;
+        let Some(Entry { slot, reports }) = self.shard.find(self.at, key) else {
+            let ask = || Decision::Ask(OwnerRequest::Token(self.empty_report()));
+            return if exact { ask() } else { Decision::Admit };
+        };
+        let recently_denied =
+            || reports.denied_at != 0 && timestamp(now).wrapping_sub(reports.denied_at) < DENIAL_TTL;
+        match meter.take(slot.used, now) {
+            Err(early) if !exact || recently_denied() => {
+                Decision::Refuse { retry_after: duration(early) }
+            }
+            _ if exact => Decision::Ask(OwnerRequest::Token(
+                limiter.report_of(key, slot, reports, &meter, now),
+            )),
+            _ => Decision::Admit,
         }
     }
 
-    /// Takes a token if there is one.
+    /// Takes a token from the local table, or returns the query for the owner.
     pub(in crate::traffic) fn take(mut self) -> Decision {
+        if self.mode == Mode::Exact {
+            return self.check();
+        }
         let Some(meter) = self.meter() else { return DENIED };
-        let decision = match self.mode {
-            Mode::Table => self.take_by_table(&meter),
-            Mode::Owner => self.take_or_ask(&meter),
-            Mode::EvenShare => self.take_share(&meter),
-        };
+        let decision = self.take_from_table(&meter);
         self.count(decision)
     }
 
-    /// The owner has granted a token just now.
-    pub(in crate::traffic) fn grant(&self, report: UsageReport, level: f64) -> Grant {
-        Grant { report, level, at: self.now }
+    /// Records the time of a grant that has just arrived.
+    pub(in crate::traffic) fn grant(&self, level: f64) -> Grant {
+        Grant { level, granted_at: self.now }
     }
 
-    /// Takes the token that was granted.
+    /// Takes a token that the owner reserved.
     pub(in crate::traffic) fn take_granted(mut self, grant: &Grant) -> Decision {
-        let Some(meter) = self.meter() else { return DENIED };
-        let (limiter, at, now) = (self.limiter, self.at, self.now);
-        match self.apply_grant(&meter, grant) {
-            Some(entry) => limiter.record_admission(entry, &meter, at, now),
-            // A table full of emptier buckets: the owner's reply holds all the same.
-            None => add(&limiter.state.counts.at(at.shard).untracked, 1),
+        let Some(meter) = self.meter() else {
+            self.release();
+            return DENIED;
+        };
+        let (limiter, at, key, now) = (self.limiter, self.at, self.key, self.now);
+        let mut used = meter.at_level(finite(grant.level), grant.granted_at);
+        if grant.granted_at < now
+            && let Some(entry) = self.shard.find(at, key)
+        {
+            // A later reply may have arrived while this request waited for another limit.
+            used = used.max(entry.slot.used);
+        }
+        match self.cache_level(&meter, used) {
+            Some(entry) => limiter.record_exact(TokenUse::Taken, (key, entry), &meter, (at, now)),
+            None => self.record_untracked(TokenUse::Taken),
         }
         self.count(Decision::Admit)
     }
 
-    /// Leaves the token that was granted to the next request of this key.
-    pub(in crate::traffic) fn leave_granted(mut self, grant: &Grant) {
-        let Some(meter) = self.meter() else { return };
-        let (limiter, at, now) = (self.limiter, self.at, self.now);
-        if let Some(entry) = self.apply_grant(&meter, grant) {
-            limiter.record_unused(entry, at, now);
-        }
+    /// Returns a reserved token to the owner, because the request was rejected or canceled.
+    pub(in crate::traffic) fn release(self) {
+        self.limiter.report_outcome(TokenUse::Released, self.empty_report());
     }
 
-    /// The owner has refused a token; `level` is what it has.
-    pub(in crate::traffic) fn refused(mut self, report: UsageReport, level: f64) -> Decision {
+    /// Applies the owner's denial, which reported `level` tokens left.
+    pub(in crate::traffic) fn denied(mut self, level: f64) -> Decision {
         let Some(meter) = self.meter() else { return DENIED };
         let now = self.now;
         let used = meter.at_level(finite(level), now);
-        self.apply_level(&meter, &report, used, 0);
-        let retry_after = match meter.take(used, now) {
-            // There is one by now; the owner had none a moment ago.
-            Ok(_) => Duration::from_millis(1),
-            Err(early) => duration(early),
-        };
+        if let Some(entry) = self.cache_level(&meter, used) {
+            entry.reports.denied_at = timestamp(now);
+        }
+        // The owner can deny a token that this node sees, if their limits or windows differ.
+        let retry_after = meter.take(used, now).map_or_else(duration, |_| Duration::from_millis(1));
         Decision::Refuse { retry_after }
     }
 
-    /// No owner has replied: this one decides alone, and asks none for a moment.
-    pub(in crate::traffic) fn unanswered(self) -> Self {
-        let backoff = ticks_of(OWNER_BACKOFF);
-        self.limiter.backoff_until.fetch_max(self.now + backoff, Ordering::Relaxed);
-        self.alone()
+    /// Decides from the local table, even if the limit is exact.
+    pub(in crate::traffic) fn without_owner(self) -> Self {
+        let mode = if self.mode == Mode::Exact { Mode::Fallback } else { self.mode };
+        LockedKey { mode, ..self }
     }
 
-    /// Decides without the owner, whatever the limit's consistency.
-    pub(in crate::traffic) fn alone(self) -> Self {
-        LockedKey { mode: Mode::EvenShare, ..self }
-    }
-
-    /// How the table counts; `None` when all are refused.
+    /// The table's meter, or `None` while all requests are rejected.
     fn meter(&self) -> Option<Meter> {
         self.limiter.meter(self.shard.meter())
     }
 
-    /// Counts an admission once the shard is free for others.
+    /// Unlocks the shard and counts an admission.
     fn count(self, decision: Decision) -> Decision {
         let LockedKey { limiter, shard, at, .. } = self;
         drop(shard);
@@ -235,7 +259,7 @@ impl LockedKey<'_> {
         decision
     }
 
-    fn take_by_table(&mut self, meter: &Meter) -> Decision {
+    fn take_from_table(&mut self, meter: &Meter) -> Decision {
         let (limiter, at, key, now) = (self.limiter, self.at, self.key, self.now);
         let entry = match self.shard.find(at, key) {
             Some(entry) => {
@@ -246,120 +270,52 @@ impl LockedKey<'_> {
                 entry
             }
             None => {
-                // A full bucket has a token, whatever the quota.
+                // A full bucket always has a token.
                 let full = meter.full(now);
                 let used = meter.take(full, now).unwrap_or(full);
                 let table = &limiter.state.table;
                 let Some((entry, evicted)) =
                     table.make_room(&mut self.shard, (at, key), used, full)
                 else {
-                    add(&limiter.state.counts.at(at.shard).untracked, 1);
+                    self.record_untracked(TokenUse::Unreserved);
                     return Decision::Admit;
                 };
                 limiter.init_slot(entry.slot, evicted, meter, at, now);
                 entry
             }
         };
-        limiter.record_admission(entry, meter, at, now);
+        match self.mode {
+            Mode::Optimistic => limiter.record_admission(entry, meter, at, now),
+            _ => limiter.record_exact(TokenUse::Unreserved, (key, entry), meter, (at, now)),
+        }
         Decision::Admit
     }
 
-    /// Refuses what is known to be empty, admits by a token that was granted before and not taken,
-    /// and has the owner asked for everything else.
-    fn ask_owner(&mut self, meter: &Meter) -> Decision {
-        let (limiter, key, now) = (self.limiter, self.key, self.now);
-        let Some(Entry { slot, reports }) = self.shard.find(self.at, key) else {
-            // As it will be recorded when it is granted, so that the owner counts it once.
-            let total = limiter.state.table.first_total(&self.shard);
-            let (limit, key, tenure, recent) = (limiter.plan.id, KeyHash(key.hash()), 0, 0);
-            let report = UsageReport { limit, key, total, tenure, recent, level: None };
-            return Decision::Ask(OwnerRequest::Token(report));
-        };
-        if reports.unused(slot) > 0 {
-            if slot.used > meter.full(now) {
-                return Decision::Admit;
-            }
-            // Time has given it back.
-            reports.ack(slot, 0);
-        }
-        match meter.take(slot.used, now) {
-            Ok(_) => Decision::Ask(OwnerRequest::Token(
-                limiter.report_of(key, slot, reports, meter, now),
-            )),
-            Err(early) => Decision::Refuse { retry_after: duration(early) },
+    /// Counts an admission for which the table has no room. An exact limit still reports it.
+    fn record_untracked(&mut self, token: TokenUse) {
+        let state = &self.limiter.state;
+        add(&state.counts.at(self.at.shard).untracked, 1);
+        if self.mode != Mode::Optimistic {
+            let total = state.table.count_untracked(&mut self.shard);
+            let report = UsageReport { total, tenure: 1, recent: 1, ..self.empty_report() };
+            self.limiter.report_outcome(token, report);
         }
     }
 
-    fn take_or_ask(&mut self, meter: &Meter) -> Decision {
-        let decision = self.ask_owner(meter);
-        if decision == Decision::Admit
-            && let Some(entry) = self.shard.find(self.at, self.key)
-        {
-            self.limiter.record_admission(entry, meter, self.at, self.now);
-        }
-        decision
-    }
-
-    /// Admits by this node's even share of the rate.
-    fn take_share(&mut self, meter: &Meter) -> Decision {
-        let (limiter, at, now) = (self.limiter, self.at, self.now);
-        match self.share(meter) {
-            Ok(entry) => {
-                entry.slot.used = meter.debit(entry.slot.used, now, 1.0);
-                limiter.record_admission(entry, meter, at, now);
-                Decision::Admit
-            }
-            Err(retry_after) => Decision::Refuse { retry_after },
+    /// The report of a key that has no entry. Its total is the one that a new entry would start with.
+    fn empty_report(&self) -> UsageReport {
+        UsageReport {
+            limit: self.limiter.plan.id,
+            key: KeyHash(self.key.hash()),
+            total: self.limiter.state.table.first_total(&self.shard),
+            tenure: 0,
+            recent: 0,
+            level: None,
         }
     }
 
-    /// The key's entry, if something is left of this node's even share; else how long until then.
-    fn share(&mut self, meter: &Meter) -> Result<Entry<'_>, Duration> {
-        let (limiter, at, key, now) = (self.limiter, self.at, self.key, self.now);
-        let nodes = limiter.nodes();
-        let share = (meter.burst() / f64::from(nodes)).max(1.0);
-        let full = meter.full(now);
-        let table = &limiter.state.table;
-        let entry = match table.find_or_insert(&mut self.shard, (at, key), full, full) {
-            Insertion::Found(entry) => entry,
-            Insertion::New(entry, evicted) => {
-                limiter.init_slot(entry.slot, evicted, meter, at, now);
-                entry
-            }
-            Insertion::NoRoom => return Err(DENIED_RETRY),
-        };
-        // Known to be empty from the owner: that it does not answer now gives nothing back.
-        meter.take(entry.slot.used, now).map_err(duration)?;
-        if meter.own(entry.slot.own, now, nodes) + 1.0 > share {
-            let rate = meter.rate() / f64::from(nodes);
-            let retry_after =
-                if rate > 0.0 { Duration::from_secs_f64(1.0 / rate) } else { DENIED_RETRY };
-            return Err(retry_after.min(10 * DENIED_RETRY));
-        }
-        Ok(entry)
-    }
-
-    /// Has the slot count by the level that came with a grant. The token is not taken yet.
-    fn apply_grant(&mut self, meter: &Meter, grant: &Grant) -> Option<Entry<'_>> {
-        let mut used = meter.at_level(finite(grant.level), grant.at);
-        if grant.at < self.now
-            && let Some(entry) = self.shard.find(self.at, self.key)
-        {
-            // What has come from the owner since may be newer.
-            used = used.max(entry.slot.used);
-        }
-        self.apply_level(meter, &grant.report, used, 1)
-    }
-
-    /// Has the slot count by the owner's reply to `report`, which came with so many tokens.
-    /// `None`: the table has no room for the key.
-    fn apply_level(
-        &mut self,
-        meter: &Meter,
-        report: &UsageReport,
-        used: BucketState,
-        granted: u32,
-    ) -> Option<Entry<'_>> {
+    /// Stores the owner's level for the key. Returns `None` if the table has no room for it.
+    fn cache_level(&mut self, meter: &Meter, used: BucketState) -> Option<Entry<'_>> {
         let (limiter, at, key, now) = (self.limiter, self.at, self.key, self.now);
         let (table, full) = (&limiter.state.table, meter.full(now));
         let entry = match table.find_or_insert(&mut self.shard, (at, key), used, full) {
@@ -370,14 +326,18 @@ impl LockedKey<'_> {
             }
             Insertion::NoRoom => return None,
         };
+        let counts = limiter.state.counts.at(at.shard);
+        let spent_elsewhere = meter.level(entry.slot.used, now) - meter.level(used, now) - 1.0;
+        add(&counts.told, 1);
+        add(&counts.spent_elsewhere, spent_elsewhere.max(0.0).round() as u64);
         entry.slot.used = used;
-        // The owner knows what was reported with the request, and what it grants.
-        let since = (entry.slot.total as u32).wrapping_sub(report.total as u32);
-        let unknown = entry.reports.unacked(entry.slot).min(since);
-        let unused = (entry.reports.unused(entry.slot) + granted).min(MOST_UNUSED);
-        entry.reports.ack(entry.slot, unknown.wrapping_sub(unused));
         Some(entry)
     }
+}
+
+/// Wrapping milliseconds, never 0.
+fn timestamp(now: Ticks) -> u32 {
+    (duration(now).as_millis() as u32).max(1)
 }
 
 fn finite(level: f64) -> f64 {

@@ -46,6 +46,8 @@ enum Kind {
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Bucket {
     burst: f64,
+    /// The configured burst. Usage up to this amount is remembered while `burst` is reduced.
+    full_burst: f64,
     /// Until one token has come back, at least 1.
     token: Ticks,
     /// Until an empty bucket is full, at least `token`.
@@ -77,12 +79,13 @@ impl Meter {
         })
     }
 
-    /// The same at a share of its rate, above 0. A window's limit shrinks instead, to one at least.
+    /// Returns the meter for `share` of the limit, where `share` is above 0. The rate, the burst and
+    /// a window's limit all shrink; the last two never fall below one token.
     pub fn slowed(self, share: f64) -> Self {
         Meter(match self.0 {
             Kind::Bucket(bucket) => Kind::Bucket(bucket.slowed(share)),
             Kind::Window(window) => {
-                let limit = ((window.limit as f64 * share).round() as u64).max(1);
+                let limit = share_of(window.limit as f64, share) as u64;
                 Kind::Window(Window { limit, ..window })
             }
         })
@@ -107,6 +110,24 @@ impl Meter {
     /// Whether tokens come back one by one.
     pub fn refills(&self) -> bool {
         matches!(self.0, Kind::Bucket(_))
+    }
+
+    /// Tokens used, which is the burst minus the level.
+    pub fn tokens_used(&self, used: BucketState, now: Ticks) -> f64 {
+        self.burst() - self.level(used, now)
+    }
+
+    /// Time left in the current fixed window. Zero for a token bucket.
+    pub fn window_left(&self, now: Ticks) -> Duration {
+        duration(self.until_full(self.full(now), now))
+    }
+
+    /// Whether a peer that has `window_left` in its current window is in the same window as this
+    /// node. Clocks differ, so one node can enter the next window before another.
+    pub fn same_window(&self, now: Ticks, window_left: Duration) -> bool {
+        self.refills()
+            || window_left.is_zero()
+            || self.window_left(now).abs_diff(window_left) <= duration(self.period() / 2)
     }
 
     /// A full bucket.
@@ -180,7 +201,7 @@ impl Meter {
     }
 
     /// Until an empty bucket is full, or the length of a window.
-    pub(in crate::traffic) fn period(&self) -> Ticks {
+    pub fn period(&self) -> Ticks {
         match &self.0 {
             Kind::Bucket(bucket) => bucket.capacity,
             Kind::Window(window) => window.length,
@@ -230,7 +251,10 @@ impl Meter {
     /// before it ends.
     pub fn rewrite(&self, before: &Meter, used: BucketState, at: Ticks) -> BucketState {
         let tokens = before.burst() - before.level(used, at);
-        let most = if self.refills() { self.burst() } else { f64::INFINITY };
+        let most = match &self.0 {
+            Kind::Bucket(bucket) => bucket.full_burst,
+            Kind::Window(_) => f64::INFINITY,
+        };
         self.debit(self.full(at), at, tokens.min(most))
     }
 
@@ -270,18 +294,26 @@ impl Bucket {
         let capacity = whole + (token * burst.fract()) as Ticks;
         let token = token as Ticks;
         let lowest = capacity + ticks_of(DEBT).max(token);
-        Bucket { burst, token, capacity, lowest, leak: (LONGEST / burst) as Ticks }
+        Bucket { burst, full_burst: burst, token, capacity, lowest, leak: (LONGEST / burst) as Ticks }
     }
 
     fn slowed(self, share: f64) -> Self {
         let share = if share.is_finite() { share.clamp(1e-6, 1.0) } else { 1.0 };
-        Bucket::refilled(self.token as f64 / share, self.burst)
+        let token = self.token as f64 / share;
+        let Bucket { full_burst, lowest, leak, .. } = Bucket::refilled(token, self.burst);
+        Bucket { full_burst, lowest, leak, ..Bucket::refilled(token, share_of(self.burst, share)) }
     }
 
     /// How long a token of one node's own use takes to leak, at its even share of the rate.
     fn leaks_in(&self, nodes: u32) -> Ticks {
         self.token.saturating_mul(u64::from(nodes.max(1))).min(self.leak)
     }
+}
+
+/// The whole tokens in `share` of `tokens`, at least one. The margin makes up for the rounding of
+/// `share`, so that a third of 99 is 33.
+fn share_of(tokens: f64, share: f64) -> f64 {
+    (tokens * share * 1.000_1).floor().clamp(1.0, tokens.max(1.0))
 }
 
 impl Window {

@@ -49,9 +49,9 @@ pub type OwnerFuture<'a> = Pin<Box<dyn Future<Output = OwnerReply> + Send + 'a>>
 
 /// The way to the owners of keys.
 pub trait OwnerClient: Send + Sync {
-    /// Sends a request; ends within a few tens of milliseconds whatever happens, and at once with
-    /// [`OwnerReply::Nobody`] when too many requests are under way already. Dropped half-way it
-    /// leaves nothing behind.
+    /// Sends a request. The reply normally takes one round trip, and at most a few seconds during
+    /// failures. If too many requests are in flight, it is [`OwnerReply::Nobody`] immediately. The
+    /// future may be dropped at any time.
     fn ask(&self, request: OwnerRequest) -> OwnerFuture<'_>;
 }
 

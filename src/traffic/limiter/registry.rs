@@ -9,10 +9,11 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::Limiter;
+use super::exact::ExactChannel;
 use super::owner_client::OwnerClient;
 use crate::base::{KeyHash, LimitId, Publisher, publish_and_view};
 use crate::traffic::cluster_api::{
-    ClusterSize, LevelSink, LevelUpdate, LimitSpec, UsageReport, UsageSource,
+    ClusterSize, LevelSink, LevelUpdate, LimitCatalog, LimitSpec, SavedBuckets, TokenOutcome, UsageReport, UsageSource,
 };
 use crate::traffic::plan::LimitScope;
 use crate::traffic::wakeup::CoalescedWakeup;
@@ -23,6 +24,11 @@ const MARGIN: u64 = 1 << 20;
 /// The limiters that a node shares with its peers, by id.
 pub struct LimiterRegistry {
     shared: Publisher<HashMap<LimitId, Arc<Limiter>>>,
+    /// The limiters of either scope.
+    all: Mutex<Vec<Arc<Limiter>>>,
+    /// `None` until the limits are first loaded.
+    catalog: Mutex<Option<Arc<LimitCatalog>>>,
+    exact: Arc<ExactChannel>,
     /// Which limiter is drained first next time.
     turn: AtomicUsize,
     initial: Mutex<InitialState>,
@@ -42,6 +48,8 @@ struct InitialState {
     /// Above every total that was reported by a limiter which has left.
     floor: u64,
     cluster_size: ClusterSize,
+    /// Buckets that were restored before the limits were loaded.
+    saved: Vec<SavedBuckets>,
 }
 
 impl Default for LimiterRegistry {
@@ -56,8 +64,11 @@ impl LimiterRegistry {
         let (shared, _) = publish_and_view(HashMap::new());
         LimiterRegistry {
             shared,
+            all: Mutex::default(),
+            catalog: Mutex::default(),
+            exact: Arc::default(),
             turn: AtomicUsize::new(0),
-            initial: Mutex::new(InitialState { floor: 0, cluster_size: ClusterSize::ALONE }),
+            initial: Mutex::new(InitialState { floor: 0, cluster_size: ClusterSize::ALONE, saved: Vec::new() }),
             wakeup: Arc::default(),
             owner_client: OnceLock::new(),
         }
@@ -87,6 +98,7 @@ impl LimiterRegistry {
             if is_new {
                 limiter.raise_total_floor(initial.floor);
                 limiter.set_wakeup(&self.wakeup);
+                let _ = limiter.exact.set(Arc::clone(&self.exact));
                 if let Some(owner_client) = self.owner_client.get() {
                     limiter.set_owner_client(owner_client);
                 }
@@ -94,7 +106,13 @@ impl LimiterRegistry {
             }
         }
         limiters.iter().for_each(|limiter| limiter.activate());
+        for saved in std::mem::take(&mut initial.saved) {
+            restore(&limiters, &saved);
+        }
+        let catalog = Arc::new(catalog(&shared));
         self.shared.publish(shared);
+        *self.catalog.lock() = Some(catalog);
+        *self.all.lock() = limiters;
     }
 
     /// Sets the way to the owners for strict limits; to be called before there are any.
@@ -132,7 +150,26 @@ impl UsageSource for LimiterRegistry {
     }
 
     fn on_urgent(&self, wake: Box<dyn Fn() + Send + Sync>) {
-        self.wakeup.set_callback(wake);
+        let wake: Arc<dyn Fn() + Send + Sync> = wake.into();
+        for wakeup in [&*self.wakeup, &self.exact.wakeup] {
+            let wake = Arc::clone(&wake);
+            wakeup.set_callback(Box::new(move || wake()));
+        }
+    }
+
+    fn take_outcomes(&self, out: &mut Vec<TokenOutcome>) {
+        self.exact.take(out);
+    }
+
+    fn admissions(&self) -> u64 {
+        self.all.lock().iter().map(|limiter| limiter.counts().admitted).fold(0, u64::wrapping_add)
+    }
+
+    fn save_buckets(&self, now: Instant, save: &mut dyn FnMut(SavedBuckets)) {
+        let limiters = self.all.lock().clone();
+        limiters.iter().for_each(|limiter| limiter.save(now, save));
+        let unloaded = self.initial.lock().saved.clone();
+        unloaded.into_iter().for_each(save);
     }
 }
 
@@ -173,6 +210,40 @@ impl LevelSink for LimiterRegistry {
             keys: limiter.keys(),
         })
     }
+
+    fn set_has_peers(&self, has_peers: bool) {
+        self.exact.set_has_peers(has_peers);
+    }
+
+    fn catalog(&self) -> Option<Arc<LimitCatalog>> {
+        self.catalog.lock().clone()
+    }
+
+    fn restore_buckets(&self, saved: SavedBuckets) {
+        let mut initial = self.initial.lock();
+        match self.catalog() {
+            Some(_) => restore(&self.all.lock(), &saved),
+            None => initial.saved.push(saved),
+        }
+    }
+}
+
+fn restore(limiters: &[Arc<Limiter>], saved: &SavedBuckets) {
+    if let Some(limiter) = limiters.iter().find(|limiter| limiter.plan().id == saved.limit) {
+        limiter.restore(saved);
+    }
+}
+
+fn catalog(shared: &HashMap<LimitId, Arc<Limiter>>) -> LimitCatalog {
+    let mut catalog = LimitCatalog::default();
+    for (id, limiter) in shared {
+        let other = limiter.other_ids();
+        catalog.positional.insert(*id, other.map_or(*id, |other| other.positional));
+        let aliases = other.into_iter().flat_map(|other| [Some(other.positional), other.previous]);
+        let aliases = aliases.flatten().filter(|alias| !shared.contains_key(alias));
+        catalog.aliases.extend(aliases.map(|alias| (alias, *id)));
+    }
+    catalog
 }
 
 #[cfg(test)]

@@ -10,14 +10,18 @@
 //! shard doubles its sets, by itself: that copies a hundred kilobytes or two, and delays no
 //! decision for long.
 //!
-//! At its bound a set evicts its **fullest** bucket, and never one emptier than the newcomer's: so
-//! a flood of one-shot keys displaces only itself, and a key that is close to its limit stays
-//! tracked. When all are emptier, the newcomer is not tracked.
+//! A shard at its full size keeps the keys that do not fit in their set in an overflow map, so no key
+//! is evicted until the table holds `max_keys` keys.
+//!
+//! From then on, a new key evicts the **fullest** bucket in its set, but never a bucket that is emptier
+//! than its own. A flood of one-time keys therefore displaces only itself, and a key that is close to
+//! its limit stays tracked. If all buckets in the set are emptier, the new key is not tracked.
 //!
 //! Totals only grow, over evictions as well. A shard remembers the largest total that left it
 //! (`base`), and a newcomer begins there. So a key that comes back, which is always to the same
 //! shard, begins at or above everything reported of it before.
 
+mod overflow;
 mod set;
 
 use std::ops::Range;
@@ -26,8 +30,9 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::{Mutex, MutexGuard};
 
-use self::set::{DECISION, WAYS};
-pub(in crate::traffic) use self::set::{Entry, KeyState, MOST_UNUSED, ReportState, Set, Slot};
+use self::overflow::Overflow;
+use self::set::{DECISION, Set, WAYS};
+pub(in crate::traffic) use self::set::{Entry, KeyState, ReportState, Slot};
 use super::meter::{BucketState, Meter};
 use super::ticks::Ticks;
 use crate::base::id::stable_hash;
@@ -40,6 +45,8 @@ const SHARDS: usize = 64;
 const MOST_SETS: usize = 1024;
 /// Marks of a shard, whatever its size.
 const MARKS: usize = 256;
+/// Neighboring sets that a full table searches for a refilled bucket before it evicts a key.
+const NEARBY_SETS: usize = 4;
 
 /// A key in the table. Zero means a free slot; a hash of zero becomes one, on every node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,6 +73,11 @@ pub(in crate::traffic) struct Table {
     fetch: Fetch,
     /// No newcomer's total begins below it.
     floor: AtomicU64,
+    /// Keys in all shards.
+    held: AtomicUsize,
+    max_keys: AtomicUsize,
+    /// Maximum number of sets in one shard.
+    max_sets: AtomicUsize,
 }
 
 /// How a table counts, and how large it may be.
@@ -138,10 +150,7 @@ const _: () = assert!(size_of::<Aligned>() == 64);
 #[derive(Debug)]
 pub(in crate::traffic) struct Shard {
     sets: Box<[Set]>,
-    /// Sets that it may have.
-    most: u32,
-    /// Slots in use.
-    keys: u32,
+    overflow: Option<Box<Overflow>>,
     /// At least every total of a key that has left.
     base: u64,
     meter: Arc<Meter>,
@@ -162,10 +171,10 @@ impl Table {
     pub(in crate::traffic) fn new(spec: &TableSpec, secret: u64) -> Self {
         let sets = spec.keys.div_ceil(WAYS).max(1);
         let shards = sets.min(SHARDS).max(sets.div_ceil(MOST_SETS));
-        let (meter, most) = (Arc::new(spec.meter), most_sets(spec.keys, shards));
+        let meter = Arc::new(spec.meter);
         let shard = |_| {
             let shard =
-                Shard { sets: [].into(), most, keys: 0, base: 0, meter: Arc::clone(&meter) };
+                Shard { sets: [].into(), overflow: None, base: 0, meter: Arc::clone(&meter) };
             Aligned { shard: Mutex::new(shard), start: 0.into(), sets: 0.into() }
         };
         Table {
@@ -173,6 +182,9 @@ impl Table {
             spread: Spread::new(secret),
             fetch: |_| {},
             floor: AtomicU64::new(0),
+            held: AtomicUsize::new(0),
+            max_keys: AtomicUsize::new(spec.keys),
+            max_sets: AtomicUsize::new(max_sets(spec.keys, shards)),
         }
     }
 
@@ -217,17 +229,17 @@ impl Table {
         used: BucketState,
         full: BucketState,
     ) -> Insertion<'a> {
-        let number = at.of(shard.sets.len());
-        match shard.sets.get(number).and_then(|set| set.way_of(key)) {
-            Some(way) => Insertion::Found(shard.sets[number].entry(way)),
-            None => match self.make_room(shard, (at, key), used, full) {
-                Some((entry, evicted)) => Insertion::New(entry, evicted),
-                None => Insertion::NoRoom,
-            },
+        if shard.find(at, key).is_some() {
+            return shard.find(at, key).map_or(Insertion::NoRoom, Insertion::Found);
+        }
+        match self.make_room(shard, (at, key), used, full) {
+            Some((entry, evicted)) => Insertion::New(entry, evicted),
+            None => Insertion::NoRoom,
         }
     }
 
-    /// As [`Table::place`], for a key that is not in the table. `None`: all the others are emptier.
+    /// Inserts a key that is not in the table, and returns its entry and the key that it evicted.
+    /// Returns `None` if the table is full and every candidate for eviction is emptier.
     pub(in crate::traffic) fn make_room<'a>(
         &self,
         shard: &'a mut Shard,
@@ -235,29 +247,65 @@ impl Table {
         used: BucketState,
         full: BucketState,
     ) -> Option<(Entry<'a>, Option<KeyState>)> {
-        let mut number = at.of(shard.sets.len());
-        let (way, evicted) = loop {
-            if let Some(set) = shard.sets.get(number) {
-                let way = set.way_for(key);
-                let occupant = set.key_state(way);
-                if occupant.is_none_or(|occupant| occupant.slot.used <= full) || shard.is_at_bound()
-                {
-                    break (way, occupant);
-                }
-            }
-            let sets = (2 * shard.sets.len()).clamp(1, shard.most as usize);
-            self.resize(at.shard, shard, sets, full);
-            number = at.of(shard.sets.len());
+        let (way, occupant) = self.slot_for(shard, (at, key), full);
+        let table_full = self.is_full();
+        let (way, evicted) = match occupant {
+            // Filling a free slot of a full table moves it back toward having no overflow.
+            None if table_full => (Some(way), shard.evict_overflow(at, used)),
+            None => (Some(way), None),
+            Some(occupant) if occupant.slot.used <= full => (Some(way), Some(occupant)),
+            Some(_) if !table_full => (None, None),
+            Some(occupant) => match shard.evict_refilled(at, full) {
+                Some(refilled) => (None, Some(refilled)),
+                None if occupant.slot.used > used => return None,
+                None => (Some(way), Some(occupant)),
+            },
         };
         match &evicted {
-            None => shard.keys += 1,
-            Some(evicted) if evicted.slot.used > used => return None,
+            None => _ = self.held.fetch_add(1, Ordering::Relaxed),
             Some(evicted) => shard.base = shard.base.max(evicted.slot.total),
         }
-        let total = self.first_total(shard);
+        let state = KeyState::new(key, used, self.first_total(shard));
+        let Some(way) = way else {
+            return Some((shard.overflow.get_or_insert_default().insert(at, state), evicted));
+        };
+        let number = at.of(shard.sets.len());
         let set = &mut shard.sets[number];
-        set.put(way, KeyState::new(key, used, total));
+        set.put(way, state);
         Some((set.entry(way), evicted))
+    }
+
+    /// Returns the best slot in the set of a new key, and its current occupant. The shard grows until
+    /// that slot is free or has refilled, or until the shard has its full size.
+    fn slot_for(
+        &self,
+        shard: &mut Shard,
+        (at, key): (Spot, TableKey),
+        full: BucketState,
+    ) -> (usize, Option<KeyState>) {
+        let max_sets = self.max_sets.load(Ordering::Relaxed);
+        loop {
+            if let Some(set) = shard.sets.get(at.of(shard.sets.len())) {
+                let way = set.way_for(key);
+                let occupant = set.key_state(way);
+                let usable = occupant.is_none_or(|occupant| occupant.slot.used <= full);
+                if usable || shard.sets.len() >= max_sets {
+                    return (way, occupant);
+                }
+            }
+            self.resize(at.shard, shard, (2 * shard.sets.len()).clamp(1, max_sets), full);
+        }
+    }
+
+    fn is_full(&self) -> bool {
+        self.held.load(Ordering::Relaxed) >= self.max_keys.load(Ordering::Relaxed)
+    }
+
+    /// Counts an admission of a key that has no entry, and returns the total to report for it. Each
+    /// such total is higher than the last, so the key's owner counts every admission.
+    pub(in crate::traffic) fn count_untracked(&self, shard: &mut Shard) -> u64 {
+        shard.base = self.first_total(shard) + 1;
+        shard.base
     }
 
     /// Where the total of a newcomer begins.
@@ -265,64 +313,71 @@ impl Table {
         shard.base.max(self.floor.load(Ordering::Relaxed))
     }
 
-    /// The sets that a mark stands for, each under its lock, until `visit` says `false`.
+    /// Visits the keys that a dirty bit stands for, under their lock, until `visit` returns `false`.
     pub(in crate::traffic) fn visit(
         &self,
         mark: usize,
-        mut visit: impl FnMut(&Meter, &mut Set) -> bool,
+        mut visit: impl FnMut(&Meter, TableKey, Entry<'_>) -> bool,
     ) {
-        let shard = &mut *self.shards[mark / MARKS].shard.lock();
-        let (sets, mark) = (shard.sets.len(), mark % MARKS);
-        let marked = mark * sets / MARKS..((mark + 1) * sets).div_ceil(MARKS);
-        for set in &mut shard.sets[marked] {
-            if !visit(&shard.meter, set) {
-                return;
-            }
-        }
+        let Shard { sets, overflow, meter, .. } = &mut *self.shards[mark / MARKS].shard.lock();
+        let mark = mark % MARKS;
+        let marked = mark * sets.len() / MARKS..((mark + 1) * sets.len()).div_ceil(MARKS);
+        let width = u64::MAX / MARKS as u64;
+        let first = mark as u64 * (width + 1);
+        let overflow = overflow.iter_mut().flat_map(|keys| keys.entries(first..=first + width));
+        let mut entries = sets[marked].iter_mut().flat_map(Set::entries).chain(overflow);
+        entries.all(|(key, entry)| visit(meter, key, entry));
     }
 
-    /// Has it count by `spec` from now on. What was used stays used.
+    /// The shards, each locked until the next is requested.
+    pub(in crate::traffic) fn shards(&self) -> impl Iterator<Item = MutexGuard<'_, Shard>> {
+        self.shards.iter().map(|aligned| aligned.shard.lock())
+    }
+
+    /// Switches to another meter and size. Usage is preserved.
     pub(in crate::traffic) fn set_spec(&self, spec: &TableSpec, nodes: u32) {
-        let (meter, most) = (Arc::new(spec.meter), most_sets(spec.keys, self.shards.len()));
-        for (number, shard) in self.shards.iter().enumerate() {
-            let shard = &mut *shard.shard.lock();
+        let (meter, max_sets) = (Arc::new(spec.meter), max_sets(spec.keys, self.shards.len()));
+        let shrinks = self.max_keys.swap(spec.keys, Ordering::Relaxed) > spec.keys;
+        self.max_sets.store(max_sets, Ordering::Relaxed);
+        for (number, mut shard) in self.shards().enumerate() {
             let before = std::mem::replace(&mut shard.meter, Arc::clone(&meter));
             if *before != *meter {
-                for (_, Entry { slot, .. }) in shard.sets.iter_mut().flat_map(Set::entries) {
+                for (_, Entry { slot, .. }) in shard.entries() {
                     slot.used = meter.rewrite(&before, slot.used, spec.since);
                     slot.own = meter.rewrite_own(&before, slot.own, spec.since, nodes);
                 }
             }
-            shard.most = most;
-            if shard.sets.len() > most as usize {
-                self.resize(number, shard, most as usize, meter.full(spec.since));
+            if shrinks && !shard.sets.is_empty() {
+                let sets = shard.sets.len().min(max_sets);
+                self.resize(number, &mut shard, sets, meter.full(spec.since));
             }
         }
     }
 
-    /// Gives a shard so many sets. Buckets that have refilled leave, and where there are too few
-    /// slots the fullest.
+    /// Rebuilds a shard with `sets` sets, and drops the buckets that have refilled. If the table is
+    /// full, the fullest buckets of crowded sets are dropped too.
     #[cold]
     fn resize(&self, number: usize, shard: &mut Shard, sets: usize, full: BucketState) {
         let before = std::mem::replace(&mut shard.sets, vec![Set::default(); sets].into());
         self.shards[number].start.store(shard.sets.as_ptr().addr(), Ordering::Relaxed);
         self.shards[number].sets.store(sets, Ordering::Relaxed);
-        shard.keys = 0;
-        let occupants =
-            before.iter().flat_map(|set| (0..WAYS).filter_map(|way| set.key_state(way)));
-        for occupant in occupants {
-            let set = &mut shard.sets[self.spot(occupant.key).of(sets)];
-            let way = set.way_for(occupant.key);
+        let overflow = shard.overflow.take().into_iter().flat_map(|keys| keys.into_states());
+        let states = before.iter().flat_map(|set| (0..WAYS).filter_map(|way| set.key_state(way)));
+        for state in states.chain(overflow) {
+            let set = &mut shard.sets[self.spot(state.key).of(sets)];
+            let way = set.way_for(state.key);
             let other = set.key_state(way);
-            let stays = occupant.slot.used > full
-                && other.is_none_or(|other| other.slot.used <= occupant.slot.used);
-            if stays {
-                set.put(way, occupant);
+            let fits = state.slot.used > full
+                && other.is_none_or(|other| other.slot.used <= state.slot.used);
+            if fits {
+                set.put(way, state);
             }
-            let evicted = if stays { other } else { Some(occupant) };
-            match evicted {
-                None => shard.keys += 1,
-                Some(evicted) => shard.base = shard.base.max(evicted.slot.total),
+            let Some(displaced) = (if fits { other } else { Some(state) }) else { continue };
+            if displaced.slot.used > full && !self.is_full() {
+                shard.overflow.get_or_insert_default().insert(self.spot(displaced.key), displaced);
+            } else {
+                shard.base = shard.base.max(displaced.slot.total);
+                self.held.fetch_sub(1, Ordering::Relaxed);
             }
         }
     }
@@ -334,29 +389,31 @@ impl Table {
 
     /// At least every total that any key has had.
     pub(in crate::traffic) fn highest_total(&self) -> u64 {
-        let highest = self.shards.iter().map(|shard| {
-            let shard = &mut *shard.shard.lock();
-            let entries = shard.sets.iter_mut().flat_map(Set::entries);
-            entries.map(|(_, entry)| entry.slot.total).fold(shard.base, u64::max)
+        let highest = self.shards().map(|mut shard| {
+            let base = shard.base;
+            shard.entries().map(|(_, entry)| entry.slot.total).fold(base, u64::max)
         });
         highest.fold(self.floor.load(Ordering::Relaxed), u64::max)
     }
 
     /// Keys in it.
     pub(in crate::traffic) fn held(&self) -> u64 {
-        self.shards.iter().map(|shard| u64::from(shard.shard.lock().keys)).sum()
+        self.held.load(Ordering::Relaxed) as u64
     }
 
     /// Bytes that it has taken.
     pub(in crate::traffic) fn bytes(&self) -> usize {
-        let sets: usize = self.shards.iter().map(|shard| shard.shard.lock().sets.len()).sum();
-        self.shards.len() * size_of::<Aligned>() + sets * size_of::<Set>()
+        let bytes = |shard: MutexGuard<'_, Shard>| {
+            let overflow = shard.overflow.as_ref().map_or(0, |keys| keys.bytes());
+            size_of::<Aligned>() + shard.sets.len() * size_of::<Set>() + overflow
+        };
+        self.shards().map(bytes).sum()
     }
 }
 
-/// Sets that each of so many shards may have.
-fn most_sets(keys: usize, shards: usize) -> u32 {
-    u32::try_from(keys.div_ceil(WAYS).div_ceil(shards)).unwrap_or(u32::MAX).max(1)
+/// Maximum number of sets in each of `shards` shards.
+fn max_sets(keys: usize, shards: usize) -> usize {
+    keys.div_ceil(WAYS).div_ceil(shards).max(1)
 }
 
 impl Shard {
@@ -369,12 +426,29 @@ impl Shard {
     pub(in crate::traffic) fn find(&mut self, at: Spot, key: TableKey) -> Option<Entry<'_>> {
         let number = at.of(self.sets.len());
         let set = self.sets.get_mut(number)?;
-        let way = set.way_of(key)?;
-        Some(set.entry(way))
+        match set.way_of(key) {
+            Some(way) => Some(set.entry(way)),
+            None => self.overflow.as_mut()?.find(at, key),
+        }
     }
 
-    fn is_at_bound(&self) -> bool {
-        self.sets.len() >= self.most as usize
+    /// All keys of the shard.
+    pub(in crate::traffic) fn entries(&mut self) -> impl Iterator<Item = (TableKey, Entry<'_>)> {
+        let overflow = self.overflow.iter_mut().flat_map(|keys| keys.entries(0..=u64::MAX));
+        self.sets.iter_mut().flat_map(Set::entries).chain(overflow)
+    }
+
+    fn evict_overflow(&mut self, at: Spot, max_used: BucketState) -> Option<KeyState> {
+        self.overflow.as_mut()?.evict_near(at, max_used)
+    }
+
+    /// Evicts a refilled bucket near `at`. Refilled buckets count toward `max_keys` until they are
+    /// replaced, so a table that looks full may still have room.
+    fn evict_refilled(&mut self, at: Spot, full: BucketState) -> Option<KeyState> {
+        let (number, sets) = (at.of(self.sets.len()), self.sets.len());
+        self.evict_overflow(at, full).or_else(|| {
+            (1..=NEARBY_SETS).find_map(|n| self.sets[(number + n) % sets].remove_refilled(full))
+        })
     }
 }
 

@@ -490,32 +490,49 @@ fn a_strict_limit_admits_what_is_granted_and_remembers_what_is_empty() {
 }
 
 #[test]
-fn without_an_answer_a_strict_limit_admits_its_own_share_and_asks_again_soon() {
+fn without_a_reply_the_local_table_decides_that_request_only() {
     let start = time::now();
-    let limiter = among(3, tiny(30.0, 6.0), start);
-    let ask = owner_request(&limiter, client(1), start);
-    assert_eq!(limiter.answered(ask, OwnerReply::Nobody, start), Decision::Admit);
-    // Two of six tokens are its share, and no owner is asked for 25 ms.
-    assert_eq!(admitted(&limiter, client(1), 10, start + 20 * MS), 1);
-    owner_request(&limiter, client(2), start + 25 * MS);
-    // A tenth of a second later one of its ten a second has come back.
-    let later = start + 110 * MS;
-    let ask = owner_request(&limiter, client(3), later);
-    limiter.answered(ask, OwnerReply::Nobody, later);
-    assert_eq!(admitted(&limiter, client(1), 10, later), 1);
+    let limiter = among(3, tiny(0.001, 6.0), start);
+    let decide = |client| {
+        let request = owner_request(&limiter, client, start);
+        limiter.answered(request, OwnerReply::Nobody, start) == Decision::Admit
+    };
+    assert_eq!((0..10).filter(|_| decide(client(1))).count(), 6);
+    assert!(decide(client(2)));
 }
 
 #[test]
-fn a_silent_owner_admits_no_client_that_is_known_to_have_nothing_left() {
+fn a_denial_is_repeated_for_a_second_and_then_checked_again() {
     let start = time::now();
     let limiter = among(2, tiny(0.001, 10.0), start);
-    let ask = owner_request(&limiter, client(1), start);
-    let refused = limiter.answered(ask, OwnerReply::Refused { level: 0.0 }, start);
-    assert!(matches!(refused, Decision::Refuse { .. }));
-    // Another client's request is lost, and for a moment no owner is asked.
-    let ask = owner_request(&limiter, client(2), start);
-    assert_eq!(limiter.answered(ask, OwnerReply::Nobody, start), Decision::Admit);
-    assert_eq!(admitted(&limiter, client(1), 10, start), 0);
+    let request = owner_request(&limiter, client(1), start);
+    let denied = limiter.answered(request, OwnerReply::Refused { level: 0.0 }, start);
+    assert!(matches!(denied, Decision::Refuse { .. }));
+    assert!(matches!(limiter.admit(client(1), start + 900 * MS), Decision::Refuse { .. }));
+    let later = start + 1100 * MS;
+    let request = owner_request(&limiter, client(1), later);
+    // A silent owner returns no quota, but an owner that replies can.
+    assert!(matches!(limiter.answered(request, OwnerReply::Nobody, later), Decision::Refuse { .. }));
+    let granted = OwnerReply::Granted { level: 4.0 };
+    assert_eq!(limiter.answered(request, granted, later), Decision::Admit);
+}
+
+#[test]
+fn a_proportional_share_divides_the_burst_and_forgets_no_usage() {
+    let start = time::now();
+    let sharing = Sharing {
+        consistency: Consistency::Optimistic,
+        on_partition: crate::traffic::OnPartition::Proportional,
+        ..Sharing::default()
+    };
+    let limiter = among(3, LimitPlan { sharing, ..plan(0.001, 99.0) }, start);
+    assert_eq!(admitted(&limiter, client(1), 80, start), 80);
+    limiter.set_cluster_size(start, ClusterSize { alive: 1, known: 3 });
+    assert_eq!(admitted(&limiter, client(1), 200, start), 0);
+    assert_eq!(admitted(&limiter, client(2), 200, start), 33);
+    limiter.set_cluster_size(start, ClusterSize { alive: 3, known: 3 });
+    assert_eq!(admitted(&limiter, client(1), 200, start), 19);
+    assert_eq!(admitted(&limiter, client(2), 200, start), 66);
 }
 
 #[test]

@@ -26,15 +26,12 @@ use super::Limiter;
 use super::counts::add;
 use super::dirty_bits::Visit;
 use super::meter::Meter;
-use super::table::{Entry, Insertion, KeyState, ReportState, Set, Slot, Spot, TableKey};
+use super::table::{Entry, Insertion, KeyState, ReportState, Slot, Spot, TableKey};
 use super::ticks::{Ticks, duration, ticks_of};
 use crate::base::KeyHash;
 
 /// Between two reports of one key, in milliseconds.
 const PAUSE: u16 = 5;
-/// For how long a token that was granted and not taken is kept for the next request, in
-/// milliseconds: longer than what an owner takes for a silence.
-const UNUSED_FOR: u16 = 2500;
 /// The most reports of evicted keys that wait for the next drain.
 const MAX_EVICTED: usize = 256;
 /// How long a key counts as low after its owner has reported so, in tenths of a second.
@@ -62,13 +59,6 @@ impl Limiter {
         }
     }
 
-    /// Records that a token was granted by the owner and not taken: it is given back when no other
-    /// request of the key takes it soon.
-    pub(super) fn record_unused(&self, entry: Entry<'_>, at: Spot, now: Ticks) {
-        entry.slot.reported_at = milliseconds(now);
-        self.state.dirty.mark(at.mark());
-    }
-
     /// The owner of `key` has sent its level.
     pub(in crate::traffic) fn apply_level(&self, now: Instant, key: KeyHash, update: LevelUpdate) {
         let (now, key) = (self.ticks(now), TableKey::new(key.0));
@@ -77,16 +67,16 @@ impl Limiter {
         let Some(meter) = self.meter(shard.meter()) else { return };
         // A key that has left the table meanwhile had hardly been used.
         let Some(Entry { slot, reports }) = shard.find(at, key) else { return };
-        let (unsynced, unused) = match (slot.total as u32).wrapping_sub(update.acked) {
-            // Tokens that the owner has granted and that were not taken yet.
-            ahead if ahead > i32::MAX as u32 => (0, reports.unused(slot).min(ahead.wrapping_neg())),
-            unsynced => (unsynced.min(reports.tenure(slot)), 0),
+        let unsynced = match (slot.total as u32).wrapping_sub(update.acked) {
+            // The owner already counts tokens that it granted and this node has not taken.
+            ahead if ahead > i32::MAX as u32 => 0,
+            unsynced => unsynced.min(reports.tenure(slot)),
         };
         if unsynced > reports.unacked(slot) || !update.level.is_finite() {
             // Overtaken by a newer answer.
             return;
         }
-        reports.ack(slot, unsynced.wrapping_sub(unused));
+        reports.ack(slot, unsynced);
         reports.remote = update.remote;
         let unknown = f64::from(unsynced).min(meter.own(slot.own, now, self.nodes()));
         let (held, level) = (meter.level(slot.used, now), f64::from(update.level) - unknown);
@@ -194,64 +184,24 @@ impl Limiter {
                 return Visit::Stop;
             }
             let mut left = Visit::Done;
-            state.table.visit(mark, |whole, set| {
+            state.table.visit(mark, |whole, key, Entry { slot, reports }| {
                 let Some(meter) = self.meter(whole) else { return false };
-                match self.drain_set(set, now, &meter, all, most, out) {
-                    Visit::Done => {}
-                    more => left = more,
+                let threshold = if all { 1.0 } else { self.threshold(slot, &meter, now) };
+                if f64::from(slot.unreported()) < threshold || self.is_quiet(slot, &meter, now) {
+                    return true;
+                }
+                if !all && milliseconds(now).wrapping_sub(slot.reported_at) < PAUSE {
+                    left = Visit::Again;
+                } else if out.len() >= most {
+                    left = Visit::Stop;
+                } else {
+                    out.push(self.report_of(key, slot, reports, &meter, now));
+                    slot.mark_reported(milliseconds(now));
                 }
                 left != Visit::Stop
             });
             left
         });
-    }
-
-    fn drain_set(
-        &self,
-        set: &mut Set,
-        now: Ticks,
-        meter: &Meter,
-        all: bool,
-        most: usize,
-        out: &mut Vec<UsageReport>,
-    ) -> Visit {
-        let mut again = Visit::Done;
-        // Only a strict limit has any; others need not read what lies apart.
-        let may_have_unused = all && self.strict();
-        for (key, Entry { slot, reports }) in set.entries() {
-            if may_have_unused && reports.unused(slot) > 0 {
-                if slot.used <= meter.full(now) {
-                    // Time has given them back.
-                    reports.ack(slot, 0);
-                } else if milliseconds(now).wrapping_sub(slot.reported_at) < UNUSED_FOR {
-                    again = Visit::Again;
-                } else if out.len() >= most {
-                    return Visit::Stop;
-                } else {
-                    // After a silence, an owner takes back what it has granted beyond the total of
-                    // a node that tracks the key, which is one with a tenure.
-                    let report = self.report_of(key, slot, reports, meter, now);
-                    out.push(UsageReport { tenure: report.tenure.max(1), ..report });
-                    reports.ack(slot, 0);
-                    slot.mark_reported(milliseconds(now));
-                    continue;
-                }
-            }
-            let least = if all { 1.0 } else { self.threshold(slot, meter, now) };
-            if f64::from(slot.unreported()) < least || self.is_quiet(slot, meter, now) {
-                continue;
-            }
-            if !all && milliseconds(now).wrapping_sub(slot.reported_at) < PAUSE {
-                again = Visit::Again;
-                continue;
-            }
-            if out.len() >= most {
-                return Visit::Stop;
-            }
-            out.push(self.report_of(key, slot, reports, meter, now));
-            slot.mark_reported(milliseconds(now));
-        }
-        again
     }
 
     /// Initializes the slot that a key has just got, and reports the key that had it before when
@@ -324,7 +274,7 @@ impl Limiter {
 }
 
 /// Wraps every 65 s; a key that is compared over a wrap is reported 5 ms later, no harm.
-fn milliseconds(now: Ticks) -> u16 {
+pub(super) fn milliseconds(now: Ticks) -> u16 {
     (duration(now).as_millis() & 0xffff) as u16
 }
 

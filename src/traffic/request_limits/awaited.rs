@@ -5,8 +5,8 @@ use std::time::Instant;
 use super::{Replies, RequestDecision, RequestKeys, RequestLimits, ShadowRefusals};
 use crate::traffic::{OwnerReply, OwnerRequest};
 
-/// A request that waits for the owners of its keys. Each is asked once at most. What was granted
-/// and not taken is left to the next request of the key, also when this one is dropped half-way.
+/// A request that waits for the owners of its keys. Each owner is queried at most once.
+/// Reserved tokens are released if the request is rejected or dropped.
 #[derive(Debug)]
 pub struct AwaitedRequest<'a> {
     limits: &'a RequestLimits,
@@ -33,17 +33,16 @@ impl<'a> AwaitedRequest<'a> {
     ) -> RequestDecision {
         self.now = now;
         let mut decision = RequestDecision::Admit;
-        if let (OwnerRequest::Token(report), Some(key)) = (request, self.keys.0[limit]) {
+        if let (OwnerRequest::Token(_), Some(key)) = (request, self.keys.0[limit]) {
             let key = self.limits.get(limit).limiter().lock(key, now);
             match reply {
                 OwnerReply::Granted { level } => {
-                    self.replies.granted[limit] = Some(key.grant(report, level));
+                    self.replies.granted[limit] = Some(key.grant(level));
                 }
                 OwnerReply::Refused { level } => {
-                    decision = decision.and(limit, key.refused(report, level));
+                    decision = decision.and(limit, key.denied(level));
                 }
                 OwnerReply::Nobody => {
-                    drop(key.unanswered());
                     self.replies.alone[limit] = true;
                 }
             }
@@ -52,10 +51,10 @@ impl<'a> AwaitedRequest<'a> {
         let decision = self.limits.decide(0, &self.keys, Some(&self.replies), so_far, now);
         match decision {
             RequestDecision::Admit => self.replies = Replies::default(),
-            RequestDecision::Refuse(_) => self.leave_granted(),
+            RequestDecision::Refuse(_) => self.release(),
             RequestDecision::Ask { .. } => {}
         }
-        self.limits.finish(decision)
+        self.limits.finish(decision, &self.keys, now)
     }
 
     /// The limits in shadow mode that would have refused the request, which was admitted.
@@ -63,10 +62,10 @@ impl<'a> AwaitedRequest<'a> {
         self.shadowed
     }
 
-    fn leave_granted(&mut self) {
+    fn release(&mut self) {
         for (limit, granted) in self.replies.granted.iter_mut().enumerate() {
-            if let (Some(grant), Some(key)) = (granted.take(), self.keys.0[limit]) {
-                self.limits.get(limit).limiter().lock(key, self.now).leave_granted(&grant);
+            if let (Some(_), Some(key)) = (granted.take(), self.keys.0[limit]) {
+                self.limits.get(limit).limiter().lock(key, self.now).release();
             }
         }
     }
@@ -74,6 +73,6 @@ impl<'a> AwaitedRequest<'a> {
 
 impl Drop for AwaitedRequest<'_> {
     fn drop(&mut self) {
-        self.leave_granted();
+        self.release();
     }
 }

@@ -53,7 +53,8 @@ impl RequestLimits {
         let exhausted = self.limits.iter().enumerate().filter_map(|(index, limit)| {
             let plan = limit.plan();
             let key = keys.0[index].filter(|_| !plan.limit.shadow)?;
-            let Decision::Refuse { retry_after } = limit.limiter().lock(key, now).check() else {
+            let cached = limit.limiter().lock(key, now).without_owner().check();
+            let Decision::Refuse { retry_after } = cached else {
                 return None;
             };
             // A request waits for its token after authentication. A successful login takes no token

@@ -1,10 +1,10 @@
-//! Copies of keys for their next owners: a key's level, and up to which total each reporter's use
-//! is in it. So the next owner goes on counting where the former one stood.
+//! Copies of a key's usage, for other owners and for the usage file.
 //!
-//! Copies merge as reports do: a table that has more of a reporter than the copy takes that off the
-//! copy's level, and of two levels the lower one holds. Losing, doubling or reordering them harms
-//! nothing.
+//! A copy has the key's level, each reporter's cumulative total, and each reporter's share of the
+//! usage. Comparing totals shows which admissions only one side has seen. Merging therefore adds up
+//! the usage of both sides of a partition, and counts nothing twice when a copy is repeated or old.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use super::{KeySlot, OwnerTable, Reporter, Row, TableTime};
@@ -13,73 +13,100 @@ use crate::crdt::{Counter, CounterReport};
 use crate::traffic::limiter::meter::Meter;
 use crate::traffic::limiter::ticks::ticks_of;
 
-/// A bucket that is full again so soon is not worth a copy: reporters still hold its level.
-const SOON: Duration = Duration::from_secs(1);
-
-/// Copy of a key's record.
+/// A copy of one key.
 #[derive(Clone, Debug, PartialEq)]
 pub struct KeyCopy {
     /// The key.
     pub key: KeyHash,
-    /// Tokens left.
-    pub level: f32,
-    /// The newest total of each reporter that is in it.
-    pub totals: Vec<(Reporter, u32)>,
+    /// Tokens used across the cluster.
+    pub used: f32,
+    /// Each reporter's cumulative total, and its share of `used`. Legacy copies have no shares.
+    pub totals: Vec<(Reporter, u32, f32)>,
+}
+
+/// One side of a merge.
+#[derive(Default)]
+struct Side {
+    used: f64,
+    /// The sum of all shares.
+    attributed: f64,
+    /// Usage that the other side lacks, by reporters that both sides know.
+    ahead: f64,
+    /// Usage by reporters that the other side does not know.
+    exclusive: f64,
+}
+
+impl Side {
+    /// Returns this side's usage plus what only `other` has seen. Usage that has no reporter here may
+    /// already include the reporters that only `other` knows, so it offsets them.
+    fn plus(&self, other: &Side) -> f64 {
+        let unattributed = (self.used - self.attributed).max(0.0);
+        self.used + other.ahead + (other.exclusive - unattributed).max(0.0)
+    }
 }
 
 impl OwnerTable {
-    /// Copies of those of `most` keys, from the `from`th place on, whose buckets stay short of full
-    /// for a while; and where to go on, until all were seen.
-    pub fn copies(
+    /// The keys at `positions` whose buckets need longer than `min_refill` to refill. Positions range
+    /// up to [`OwnerTable::capacity`].
+    pub fn keys_in_use(
         &self,
         now: TableTime,
         meter: &Meter,
-        from: usize,
-        most: usize,
-    ) -> (Vec<KeyCopy>, Option<usize>) {
-        let soon = meter.full(now.ticks.saturating_add(ticks_of(SOON)));
-        let end = from.saturating_add(most).min(self.heads.len());
-        let lasting = (from.min(end)..end).filter(|at| {
-            let head = &self.heads[*at];
-            head.key != 0 && head.used > soon
-        });
-        let copy = |at: usize| {
-            let rows = self.rows.chain(self.heads[at].first);
-            let level = self.level(now, meter, at) as f32;
-            let totals = rows.map(|row| (row.reporter(), row.counter.total())).collect();
-            KeyCopy { key: KeyHash(self.heads[at].key), level, totals }
-        };
-        (lasting.map(copy).collect(), (end < self.heads.len()).then_some(end))
+        positions: Range<usize>,
+        min_refill: Duration,
+    ) -> impl Iterator<Item = KeyHash> {
+        let refilled = meter.full(now.ticks.saturating_add(ticks_of(min_refill)));
+        let heads = self.heads.iter().take(positions.end).skip(positions.start);
+        heads.filter(move |head| head.key != 0 && head.used > refilled).map(|head| KeyHash(head.key))
     }
 
-    /// Merges a copy; `None` when there is no room for the key.
-    pub fn merge_copy(&mut self, now: TableTime, meter: &Meter, copy: &KeyCopy) -> Option<KeySlot> {
-        let burst = meter.burst();
-        let level = f64::from(copy.level).min(burst);
-        let at = self.find_or_insert(now, meter, copy.key, burst - level)?;
-        let mut beyond = 0;
-        for (reporter, total) in copy.totals.iter().copied() {
-            let report = CounterReport { total, tenure: 0, recent: 0 };
-            match self.rows.find_mut(self.heads[at].first, reporter) {
-                Some(row) => {
-                    let ahead = row.counter.total().wrapping_sub(total);
-                    if ahead <= i32::MAX as u32 {
-                        beyond += u64::from(ahead);
-                    }
-                    row.counter.merge(report, false);
-                }
-                None => {
-                    let (counter, _) = Counter::first(report);
-                    self.add_row(now, at, Row::new(reporter, counter, now.stamp()));
-                }
+    /// Returns a copy of `key`, or `None` if the table does not have it.
+    pub fn copy_of(&self, now: TableTime, meter: &Meter, key: KeyHash) -> Option<KeyCopy> {
+        let at = self.find(KeySlot::of(key))?;
+        let rows = self.rows.chain(self.heads[at].first);
+        let totals = rows.map(|row| (row.reporter(), row.counter.total(), row.share)).collect();
+        Some(KeyCopy { key, used: self.tokens_used(now, meter, at) as f32, totals })
+    }
+
+    /// Merges a copy. Returns whether it added anything, or `None` if there is no room for the key.
+    pub fn merge_copy(&mut self, now: TableTime, meter: &Meter, copy: &KeyCopy) -> Option<bool> {
+        let used = f64::from(copy.used).max(0.0);
+        let Some(at) = self.find_or_insert(now, meter, copy.key, used) else {
+            self.untracked += 1;
+            return None;
+        };
+        let attributed = self.subtract_refill(now, meter, at);
+        let used_here = self.tokens_used(now, meter, at);
+        let mut here = Side { used: used_here, attributed, exclusive: attributed, ahead: 0.0 };
+        let shares: f64 = copy.totals.iter().map(|(.., share)| f64::from(*share)).sum();
+        let mut there = Side { used, attributed: shares.min(used), ..Side::default() };
+        let scale = if shares > used { used / shares } else { 1.0 };
+        for &(reporter, total, share) in &copy.totals {
+            let share = f64::from(share) * scale;
+            let (counter, _) = Counter::first(CounterReport { total, tenure: 0, recent: 0 });
+            let Some(row) = self.rows.find_mut(self.heads[at].first, reporter) else {
+                there.exclusive += share;
+                let mut row = Row::new(reporter, counter, now.stamp());
+                row.share = share as f32;
+                self.add_row(now, at, row);
+                continue;
+            };
+            let share_here = f64::from(row.share);
+            let lead = f64::from(total.wrapping_sub(row.counter.total()).cast_signed());
+            let (new_there, new_here) = (lead.min(share).max(0.0), (-lead).min(share_here).max(0.0));
+            here.exclusive -= share_here;
+            here.ahead += new_here;
+            there.ahead += new_there;
+            row.share = (share_here + new_there).max(share + new_here) as f32;
+            if lead > 0.0 {
+                (row.counter, row.reported_at) = (counter, now.stamp());
             }
         }
-        let own = self.level(now, meter, at);
-        // What was refilled meanwhile is in neither.
-        let beyond = (beyond as f64).min(burst - own);
+        let merged = here.plus(&there).max(there.plus(&here));
         let head = &mut self.heads[at];
-        head.used = meter.at_level(own.min(level - beyond), now.ticks);
+        head.used = meter.at_level(meter.burst() - merged, now.ticks);
         (head.new_since, head.excess) = (0, Default::default());
-        Some(KeySlot(head.key))
+        // Less than half a token is refill during the copy's transit, not a new admission.
+        Some(self.tokens_used(now, meter, at) - used_here >= 0.5)
     }
 }

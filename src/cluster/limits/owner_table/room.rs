@@ -1,56 +1,58 @@
-//! Room for keys and rows: sets of a few keys that grow with them, and who gives way when there is none
-//! left.
+//! Storage for the keys and rows of an owner table, and eviction when it is full.
+//!
+//! A key keeps its position for as long as it is in the table, so a scan can be resumed later.
 
 use std::time::Duration;
 
 use super::messages::LOW_EVERY;
 use super::rows::{NONE, Row};
 use super::table_time::{TableTime, since};
-use super::{Head, KeySlot, OwnerTable, Reporter};
+use super::{Head, KeySlot, OwnerTable, grow_within};
 use crate::base::KeyHash;
 use crate::base::id::stable_hash;
 use crate::traffic::limiter::meter::Meter;
+use crate::traffic::limiter::ticks::duration;
 
-/// Keys per set.
-const WAYS: usize = 8;
-/// Keys that there is room for to begin with.
-pub(super) const FEW: usize = 8 * WAYS;
-/// Rows that were silent for longer are removed, when the bucket has refilled what they took.
+/// Keys that are compared to choose one for eviction.
+const EVICTION_SAMPLE: usize = 8;
+/// Rows that a full table can hold per key, on average.
+pub(super) const ROWS_PER_KEY: usize = 4;
+/// Minimum time that a row is kept after its last report.
 const KEEP: Duration = Duration::from_secs(10);
-/// Rows of reporters that are no members any more are kept so long: they may only be cut off, and
-/// come back.
-const GONE: Duration = Duration::from_secs(600);
-/// Heads searched for a row that may give way.
+/// Keys that are searched for a row to evict.
 const SEARCHED: usize = 64;
-/// A full round of [`OwnerTable::sweep`] takes so many calls.
+/// Calls of [`OwnerTable::sweep`] that cover the whole table.
 pub(super) const ROUND: usize = 32;
 
-/// As many keys as fill whole sets, `keys` at least.
-pub(super) fn whole_sets(keys: usize) -> usize {
-    keys.div_ceil(WAYS).max(1) * WAYS
-}
-
 impl OwnerTable {
-    /// Room for `keys` keys from now on. What is known stays, as far as there is room.
+    /// Sets the maximum number of keys. If the table has more, the fullest buckets are evicted.
     pub fn set_capacity(&mut self, keys: usize) {
-        self.most = whole_sets(keys);
-        if self.heads.len() > self.most {
-            self.resize(self.most);
+        self.max_keys = keys.max(1);
+        let excess = self.index.len().saturating_sub(self.max_keys);
+        if excess > 0 {
+            let mut used: Vec<usize> =
+                (0..self.heads.len()).filter(|at| self.heads[*at].key != 0).collect();
+            used.sort_by_key(|at| self.heads[*at].used);
+            used.into_iter().take(excess).for_each(|at| self.forget(at));
         }
     }
 
-    /// Removes keys and rows that are not needed any more, a part of the table at each call; call
-    /// it regularly. `nodes` share the limit; `is_gone`: the reporter is no member any more.
-    pub fn sweep(
-        &mut self,
-        now: TableTime,
-        meter: &Meter,
-        nodes: usize,
-        is_gone: impl Fn(Reporter) -> bool,
-    ) {
-        // What a node took leaks from its own count at its even share of the rate.
-        let longest = meter.burst() / meter.rate() * nodes as f64;
-        let longest = Duration::try_from_secs_f64(longest).unwrap_or(Duration::MAX).max(KEEP);
+    /// The maximum number of keys.
+    pub fn max_keys(&self) -> usize {
+        self.max_keys
+    }
+
+    /// The number of keys for which memory is in use.
+    pub fn capacity(&self) -> usize {
+        self.heads.len()
+    }
+
+    /// Removes keys and rows that are no longer needed from a part of the table. Call it regularly.
+    pub fn sweep(&mut self, now: TableTime, meter: &Meter, nodes: usize) {
+        // A node's own count of its recent usage drains at 1/nodes of the rate. Its row must outlast
+        // that count, or its next report would be counted again.
+        let factor = if meter.refills() { nodes as u32 } else { 1 };
+        let longest = duration(meter.period()).saturating_mul(factor).max(KEEP);
         for _ in 0..self.heads.len().div_ceil(ROUND) {
             let at = self.sweep_at;
             self.sweep_at = (self.sweep_at + 1) % self.heads.len();
@@ -61,10 +63,7 @@ impl OwnerTable {
             let head = &mut self.heads[at];
             let full = head.used <= meter.full(now.ticks);
             let keep = if full { KEEP } else { longest };
-            self.rows.remove(&mut head.first, |row| {
-                let silent = since(row.reported_at, now.stamp());
-                silent > keep || silent > GONE && is_gone(row.reporter())
-            });
+            self.rows.remove(&mut head.first, |row| since(row.reported_at, now.stamp()) > keep);
             if head.low_sent != 0 && since(head.low_sent, now.stamp()) >= LOW_EVERY {
                 head.low_sent = 0;
             }
@@ -74,24 +73,11 @@ impl OwnerTable {
         }
     }
 
-    /// Keys that there is memory for at present.
-    pub fn capacity(&self) -> usize {
-        self.heads.len()
-    }
-
-    fn set_of(&self, key: u64) -> usize {
-        let hash = stable_hash(self.secret, &key.to_le_bytes());
-        let sets = self.heads.len() / WAYS;
-        ((u128::from(hash) * sets as u128) >> 64) as usize * WAYS
-    }
-
     pub(super) fn find(&self, slot: KeySlot) -> Option<usize> {
-        let set = self.set_of(slot.0);
-        let at = self.heads[set..set + WAYS].iter().position(|head| head.key == slot.0);
-        at.map(|at| set + at)
+        self.index.get(&slot.0).map(|at| *at as usize)
     }
 
-    /// Finds the head of `key`, or makes one, perhaps in the place of a fuller bucket.
+    /// Finds or inserts `key`. In a full table, it can replace a key that has used at most `spent`.
     pub(super) fn find_or_insert(
         &mut self,
         now: TableTime,
@@ -104,57 +90,45 @@ impl OwnerTable {
             self.end_adoption(now, meter, at);
             return Some(at);
         }
-        let full = meter.full(now.ticks);
-        let at = loop {
-            let set = self.set_of(key);
-            let heads = &self.heads[set..set + WAYS];
-            if let Some(free) = heads.iter().position(|head| head.key == 0) {
-                break set + free;
-            }
-            if self.heads.len() < self.most {
-                self.resize((2 * self.heads.len()).min(self.most));
-                continue;
-            }
-            let fullest = (set..set + WAYS).min_by_key(|at| self.heads[*at].used)?;
-            if self.heads[fullest].used > meter.debit(full, now.ticks, spent) {
+        if self.index.len() >= self.max_keys {
+            let start = stable_hash(self.secret, &key.to_le_bytes()) as usize % self.heads.len();
+            let positions = (start..self.heads.len()).chain(0..start);
+            let sample = positions.filter(|at| self.heads[*at].key != 0).take(EVICTION_SAMPLE);
+            let fullest = sample.min_by_key(|at| self.heads[*at].used)?;
+            if self.heads[fullest].used > meter.debit(meter.full(now.ticks), now.ticks, spent) {
                 return None;
             }
             self.forget(fullest);
-            break fullest;
-        };
-        self.heads[at] = Head { key, used: full, new_since: now.mark(), ..Head::default() };
-        self.held += 1;
-        Some(at)
+        }
+        let at = self.free.pop().unwrap_or_else(|| {
+            grow_within(&mut self.heads, self.max_keys);
+            self.heads.push(Head::default());
+            self.heads.len() as u32 - 1
+        });
+        self.heads[at as usize] = Head { key, new_since: now.mark(), ..Head::default() };
+        self.index.insert(key, at);
+        Some(at as usize)
     }
 
-    /// Makes room for `keys` keys, whole sets. Where too many meet, the fullest buckets go.
-    fn resize(&mut self, keys: usize) {
-        let before = std::mem::replace(&mut self.heads, vec![Head::default(); keys]);
-        self.sweep_at = 0;
-        for head in before.into_iter().filter(|head| head.key != 0) {
-            let set = self.set_of(head.key);
-            // One that is free has used nothing.
-            let fullest = self.heads[set..set + WAYS].iter_mut().min_by_key(|head| head.used);
-            let mut gone = match fullest {
-                Some(fullest) if fullest.used <= head.used => std::mem::replace(fullest, head),
-                _ => head,
-            };
-            if gone.key != 0 {
-                self.rows.remove(&mut gone.first, |_| true);
-                self.held -= 1;
-            }
+    pub(super) fn add_row(&mut self, now: TableTime, at: usize, row: Row) {
+        let max_rows = ROWS_PER_KEY * self.max_keys;
+        if self.rows.held() >= max_rows {
+            self.evict_row(now, at);
+        }
+        if !self.rows.add(&mut self.heads[at].first, row, max_rows) {
+            self.untracked += 1;
         }
     }
 
     fn forget(&mut self, at: usize) {
-        self.rows.remove(&mut self.heads[at].first, |_| true);
-        self.heads[at] = Head::default();
-        self.held -= 1;
+        let mut head = std::mem::take(&mut self.heads[at]);
+        self.rows.remove(&mut head.first, |_| true);
+        self.index.remove(&head.key);
+        self.free.push(at as u32);
     }
 
-    /// Finds room for a row: a reporter that was silent for long gives way, here or at one of the
-    /// next keys.
-    fn make_room(&mut self, now: TableTime, at: usize) {
+    /// Evicts the rows of silent reporters from the key at `at`, or else from another key.
+    fn evict_row(&mut self, now: TableTime, at: usize) {
         let heads = self.heads.len();
         for at in std::iter::once(at).chain((0..SEARCHED).map(|n| (self.sweep_at + n) % heads)) {
             let before = self.rows.held();
@@ -163,16 +137,6 @@ impl OwnerTable {
             if self.rows.held() < before {
                 return;
             }
-        }
-    }
-
-    pub(super) fn add_row(&mut self, now: TableTime, at: usize, row: Row) {
-        let most = 2 * self.most;
-        if self.rows.held() >= most {
-            self.make_room(now, at);
-        }
-        if !self.rows.add(&mut self.heads[at].first, row, most) {
-            self.untracked += 1;
         }
     }
 }

@@ -14,6 +14,9 @@ const WANTS: u16 = 1 << 15;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Row {
     pub(super) counter: Counter,
+    /// This reporter's share of the key's usage. Refill is subtracted lazily, so the shares of a key
+    /// can add up to more than its usage.
+    pub(super) share: f32,
     next: u32,
     /// The level that the reporter last got.
     pub(super) sent_level: f32,
@@ -28,7 +31,8 @@ pub(super) struct Row {
 impl Row {
     pub(super) fn new(reporter: Reporter, counter: Counter, reported_at: u32) -> Row {
         let (actor, rate) = (reporter.0, Bf16::default());
-        Row { counter, next: NONE, sent_level: f32::INFINITY, reported_at, actor, rate, sent_at: 0 }
+        let (share, sent_level) = (0.0, f32::INFINITY);
+        Row { counter, share, next: NONE, sent_level, reported_at, actor, rate, sent_at: 0 }
     }
 
     pub(super) fn reporter(&self) -> Reporter {
@@ -99,6 +103,7 @@ impl Rows {
             *free = row;
         } else if self.rows.len() < most {
             *first = self.rows.len() as u32;
+            super::grow_within(&mut self.rows, most);
             self.rows.push(row);
         } else {
             return false;

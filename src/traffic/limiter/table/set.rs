@@ -1,8 +1,8 @@
 //! A set: the few slots among which a key may be, laid out by what a decision reads.
 //!
 //! ```text
-//!   cache line   0        1 2 3 4           5 (and half of 6)
-//!   set        │ 8 keys │ 8 slots of 32 B │ 8 reports of 12 B │    56 B per key
+//!   cache line   0        1 2 3 4           5 6
+//!   set        │ 8 keys │ 8 slots of 32 B │ 8 reports of 16 B │    56 B per key
 //! ```
 //!
 //! Nearly every decision finds its set in no cache: it reads the line of the keys, and the one line
@@ -17,8 +17,6 @@ pub(super) const WAYS: usize = 8;
 pub(super) const DECISION: usize = 5 * 64;
 /// How far back a report state goes at least, and at most twice as far; in tokens.
 const SPAN: u64 = 1 << 31;
-/// Tokens that may be granted and not taken: an owner takes no more of them back.
-pub(in crate::traffic) const MOST_UNUSED: u32 = 100;
 
 /// A set begins with a cache line.
 #[derive(Clone, Debug, Default)]
@@ -59,6 +57,8 @@ pub(in crate::traffic) struct ReportState {
     acked: u32,
     /// What the other nodes took per second, by the owner's last level.
     pub(in crate::traffic) remote: f32,
+    /// When the owner last denied a token, in wrapping milliseconds. 0 means never.
+    pub(in crate::traffic) denied_at: u32,
 }
 
 /// One key in its set.
@@ -105,6 +105,14 @@ impl Set {
         (self.keys[way], self.slots[way], self.reports[way]) = (key.0, slot, reports);
     }
 
+    /// Removes and returns a key whose bucket has refilled.
+    pub(super) fn remove_refilled(&mut self, full: BucketState) -> Option<KeyState> {
+        let way = (0..WAYS).find(|way| self.keys[*way] != 0 && self.slots[*way].used <= full)?;
+        let removed = self.key_state(way);
+        self.keys[way] = 0;
+        removed
+    }
+
     pub(super) fn entry(&mut self, way: usize) -> Entry<'_> {
         Entry { slot: &mut self.slots[way], reports: &mut self.reports[way] }
     }
@@ -122,7 +130,11 @@ impl KeyState {
     pub(super) fn new(key: TableKey, used: BucketState, total: u64) -> Self {
         let low = total as u32;
         let slot = Slot { used, total, reported: low, ..Slot::default() };
-        KeyState { key, slot, reports: ReportState { began: low, acked: low, remote: 0.0 } }
+        KeyState { key, slot, reports: ReportState { began: low, acked: low, ..Default::default() } }
+    }
+
+    pub(super) fn entry(&mut self) -> Entry<'_> {
+        Entry { slot: &mut self.slot, reports: &mut self.reports }
     }
 }
 
@@ -146,17 +158,10 @@ impl ReportState {
 
     /// Tokens that are in no level from the owner; stops growing somewhere above 2³¹.
     pub(in crate::traffic) fn unacked(&self, slot: &Slot) -> u32 {
-        if self.unused(slot) > 0 { 0 } else { (slot.total as u32).wrapping_sub(self.acked) }
+        (slot.total as u32).wrapping_sub(self.acked)
     }
 
-    /// Tokens that the owner has granted and that were not taken: it counts them already.
-    pub(in crate::traffic) fn unused(&self, slot: &Slot) -> u32 {
-        let ahead = self.acked.wrapping_sub(slot.total as u32);
-        if ahead <= MOST_UNUSED { ahead } else { 0 }
-    }
-
-    /// The owner has sent a level that includes all but `unacked` tokens; below zero (wrapping),
-    /// it includes some that were not taken.
+    /// Records a level from the owner that includes all but `unacked` tokens.
     pub(in crate::traffic) fn ack(&mut self, slot: &Slot, unacked: u32) {
         self.acked = (slot.total as u32).wrapping_sub(unacked);
     }

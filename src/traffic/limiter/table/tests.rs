@@ -69,8 +69,35 @@ fn memory_follows_the_keys_that_are_needed_up_to_the_bound() {
     for key in held..1_000_000 {
         insert(&table, key + 1, 1, full());
     }
-    assert!(table.bytes() <= 57 * KEYS, "{} B", table.bytes());
-    assert_eq!(table.held(), KEYS as u64);
+    assert!(table.bytes() <= 60 * KEYS, "{} B", table.bytes());
+    assert!((KEYS..KEYS + KEYS / 100).contains(&(table.held() as usize)), "{}", table.held());
+}
+
+#[test]
+fn no_key_is_evicted_below_max_keys() {
+    for keys in [8, 100, 4096, 1 << 17] {
+        let table = table(keys);
+        for key in 1..=keys as u64 {
+            let evicted = insert(&table, stable_hash(0, &key.to_le_bytes()), 1, full());
+            assert!(matches!(evicted, Some(None)), "key {key} of {keys}");
+        }
+        let found = |key: u64| find(&table, stable_hash(0, &key.to_le_bytes()), |_| ()).is_some();
+        assert!((1..=keys as u64).all(found));
+        assert!(table.bytes() <= 80 * keys + 8192, "{} B for {keys} keys", table.bytes());
+    }
+}
+
+#[test]
+fn refilled_buckets_in_a_full_table_do_not_cause_evictions() {
+    const KEYS: u64 = 4096;
+    let table = table(KEYS as usize);
+    let hash = |key: u64| stable_hash(0, &key.to_le_bytes());
+    (0..10 * KEYS).for_each(|key| _ = insert(&table, hash(key), 1, full()));
+    let refilled = used(1);
+    let recent = 10 * KEYS..10 * KEYS + KEYS * 3 / 4;
+    recent.clone().for_each(|key| _ = insert(&table, hash(key), 50, refilled));
+    let lost = recent.filter(|key| find(&table, hash(*key), |_| ()).is_none()).count();
+    assert!(lost <= 3, "{lost} keys were evicted");
 }
 
 #[test]
@@ -112,8 +139,8 @@ fn a_mark_leads_to_its_key_whatever_the_shards_size() {
             let (key, mut seen) = (TableKey::new(key), false);
             let at = table.spot(key);
             assert!(at.mark() < table.marks());
-            table.visit(at.mark(), |_, set| {
-                seen |= set.entries().any(|(other, _)| other == key);
+            table.visit(at.mark(), |_, other, _| {
+                seen |= other == key;
                 true
             });
             assert!(seen, "{key:?} of {keys}");

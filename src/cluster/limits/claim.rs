@@ -1,0 +1,267 @@
+//! This node's open business with the owners of one key of an exact limit.
+//!
+//! A claim exists while requests wait for tokens, hold tokens, or have been admitted without both owners
+//! knowing. Each message carries the claim's complete state, so it can be repeated or sent to another
+//! node without counting anything twice.
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+use super::requests::RequestId;
+use crate::base::Actor;
+use crate::cluster::wire::usage::{ClaimRow, GrantRow};
+use crate::traffic::cluster_api::{TokenOutcome, TokenUse};
+use crate::traffic::{OwnerReply, UsageReport};
+
+/// Maximum wait for a token. After that, the worker decides from its local table.
+const MAX_WAIT: Duration = Duration::from_millis(2500);
+/// A granted token is released if its outcome does not arrive within this time.
+const MAX_HOLD: Duration = Duration::from_secs(2);
+/// A request that has waited this long makes the chosen node decide, even if nodes still disagree
+/// about who owns the key.
+const FORCE_AFTER: Duration = Duration::from_millis(400);
+/// Held tokens are claimed again at this interval, which keeps their reservation alive.
+const RENEW_INTERVAL: Duration = Duration::from_millis(100);
+const MIN_RETRY: Duration = Duration::from_millis(1);
+const MAX_RETRY: Duration = Duration::from_millis(10);
+
+/// The nodes that a claim deals with at the moment.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Targets {
+    /// The node that grants tokens, unless that is a legacy node.
+    pub(super) authority: Option<Actor>,
+    /// The authority is standing in for the key's owner.
+    pub(super) failover: bool,
+    /// The key's owner and backup, if they are responsive.
+    pub(super) owners: [Option<Actor>; 2],
+    /// The owner or the backup is unresponsive.
+    pub(super) owner_missing: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Claim {
+    /// The key's latest usage on this node.
+    pub(super) report: UsageReport,
+    /// Requests that wait for a token, oldest first.
+    pub(super) waiting: VecDeque<(RequestId, Instant)>,
+    /// When each undecided token was passed to its request.
+    held: VecDeque<Instant>,
+    /// Admissions since the claim was created.
+    admitted: u64,
+    /// The admissions that both owners have, or that the authority will forward to them.
+    replicated: u64,
+    replicas: Vec<Replica>,
+    /// Tokens are not requested again before this time.
+    retry_at: Instant,
+    /// Admissions and releases are not reported before this time, so that they can be batched.
+    report_at: Option<Instant>,
+}
+
+/// What one node knows about the claim.
+#[derive(Debug)]
+struct Replica {
+    node: Actor,
+    admitted: u64,
+    reserved: u32,
+    updated_at: Instant,
+    in_flight: Option<InFlight>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct InFlight {
+    /// `None` until the row has been put in a request.
+    seq: Option<u32>,
+    admitted: u64,
+    row: ClaimRow,
+}
+
+impl Claim {
+    pub(super) fn new(now: Instant, report: UsageReport) -> Self {
+        Claim {
+            report,
+            waiting: VecDeque::new(),
+            held: VecDeque::new(),
+            admitted: 0,
+            replicated: 0,
+            replicas: Vec::new(),
+            retry_at: now,
+            report_at: None,
+        }
+    }
+
+    /// Records that a token was passed to a request.
+    pub(super) fn hold(&mut self, now: Instant) {
+        self.held.push_back(now);
+    }
+
+    /// Records how a request ended. The owners are told at `report_at`.
+    pub(super) fn record_outcome(&mut self, outcome: TokenOutcome, report_at: Instant) {
+        if outcome.token != TokenUse::Unreserved {
+            self.held.pop_front();
+        }
+        if outcome.token != TokenUse::Released {
+            self.admitted += 1;
+            if outcome.report.total >= self.report.total {
+                self.report = outcome.report;
+            }
+        }
+        self.report_at = Some(self.report_at.map_or(report_at, |at| at.min(report_at)));
+    }
+
+    /// Drops tokens and requests that have timed out, and returns those requests.
+    pub(super) fn expire(&mut self, now: Instant) -> impl Iterator<Item = RequestId> {
+        self.held.retain(|since| now < *since + MAX_HOLD);
+        let expired = self.waiting.partition_point(|(_, since)| now >= *since + MAX_WAIT);
+        self.waiting.drain(..expired).map(|(id, _)| id)
+    }
+
+    /// Postpones all timeouts by the time that this node was stalled.
+    pub(super) fn postpone(&mut self, stall: Duration) {
+        self.waiting.iter_mut().for_each(|(_, since)| *since += stall);
+        self.held.iter_mut().for_each(|since| *since += stall);
+    }
+
+    /// Returns the rows to send now. `cached` is the key's usage according to the local table.
+    pub(super) fn rows_to_send(
+        &mut self,
+        now: Instant,
+        targets: &Targets,
+        is_responsive: impl Fn(Actor) -> bool,
+        cached: f32,
+    ) -> Vec<(Actor, ClaimRow)> {
+        self.update_replicas(now, targets, is_responsive);
+        self.report_at = self.report_at.filter(|at| now < *at);
+        let overdue = self.waiting.front().is_some_and(|(_, since)| now >= *since + FORCE_AFTER);
+        let mut rows = Vec::new();
+        for replica in &mut self.replicas {
+            let is_authority = Some(replica.node) == targets.authority;
+            let wanted = if is_authority && now >= self.retry_at { self.waiting.len() } else { 0 };
+            let held = if is_authority || replica.reserved > 0 { self.held.len() } else { 0 };
+            let row = ClaimRow {
+                key: self.report.key.0.to_be_bytes(),
+                total: self.report.total as u32,
+                fresh: (self.admitted - replica.admitted) as u32,
+                cached,
+                held: held as u32,
+                wanted: wanted as u32,
+                force: targets.failover || overdue,
+                forward: is_authority && targets.owner_missing && self.replicated < self.admitted,
+            };
+            let outdated = row.fresh > 0
+                || row.forward
+                || row.held != replica.reserved
+                || (row.held > 0 && now >= replica.updated_at + RENEW_INTERVAL);
+            // A request for tokens may replace a pure report, but never another request for tokens.
+            let send = match replica.in_flight {
+                Some(in_flight) => wanted > 0 && in_flight.row.wanted == 0,
+                None => wanted > 0 || (outdated && self.report_at.is_none()),
+            };
+            if send {
+                replica.in_flight = Some(InFlight { seq: None, admitted: self.admitted, row });
+                rows.push((replica.node, row));
+            }
+        }
+        rows
+    }
+
+    /// Records the sequence number of the request that carries the row for `node`.
+    pub(super) fn record_sent(&mut self, node: Actor, seq: u32) {
+        let replica = self.replicas.iter_mut().find(|replica| replica.node == node);
+        if let Some(in_flight) = replica.and_then(|replica| replica.in_flight.as_mut()) {
+            in_flight.seq = Some(seq);
+        }
+    }
+
+    /// Records that a request failed. `node` may have reserved everything that the row asked for.
+    pub(super) fn record_failure(&mut self, node: Actor, seq: u32) {
+        if let Some((replica, InFlight { row, .. })) = take_in_flight(&mut self.replicas, node, seq) {
+            replica.reserved = replica.reserved.max(row.held + row.wanted);
+        }
+    }
+
+    /// Applies the response of `node`, in which the key has `level` tokens left. Returns the replies
+    /// for the waiting requests that it decides.
+    pub(super) fn record_grant(
+        &mut self,
+        now: Instant,
+        (node, seq): (Actor, u32),
+        grant: GrantRow,
+        level: f64,
+    ) -> Vec<(RequestId, OwnerReply)> {
+        let Some((replica, sent)) = take_in_flight(&mut self.replicas, node, seq) else {
+            return Vec::new();
+        };
+        let granted = grant.granted.min(sent.row.wanted);
+        replica.admitted = sent.admitted;
+        replica.reserved = sent.row.held + granted;
+        replica.updated_at = now;
+        if sent.row.forward {
+            self.replicated = self.replicated.max(sent.admitted);
+        }
+        let decided = if grant.retry { granted } else { sent.row.wanted };
+        let mut replies = Vec::new();
+        for position in 1..=decided {
+            let Some((id, _)) = self.waiting.pop_front() else { break };
+            if position <= granted {
+                self.hold(now);
+                replies.push((id, OwnerReply::Granted { level: level - f64::from(position) }));
+            } else {
+                replies.push((id, OwnerReply::Refused { level }));
+            }
+        }
+        if let Some((_, since)) = self.waiting.front().filter(|_| grant.retry) {
+            let waited = now.saturating_duration_since(*since);
+            self.retry_at = now + (waited / 8).clamp(MIN_RETRY, MAX_RETRY);
+        }
+        replies
+    }
+
+    /// When the claim needs attention if nothing else happens. `None` means that it is finished.
+    pub(super) fn due(&self, now: Instant) -> Option<Instant> {
+        let unfinished = |replica: &Replica| {
+            replica.in_flight.is_some() || replica.reserved > 0 || replica.admitted < self.admitted
+        };
+        let retry_at = Some(self.retry_at).filter(|at| *at > now && !self.waiting.is_empty());
+        let open = !self.waiting.is_empty()
+            || !self.held.is_empty()
+            || self.report_at.is_some()
+            || self.replicas.iter().any(unfinished);
+        let timers = retry_at.into_iter().chain(self.report_at);
+        open.then(|| timers.fold(now + RENEW_INTERVAL, Instant::min))
+    }
+
+    /// Keeps a replica for each target, and for each other node that still has a reservation.
+    fn update_replicas(
+        &mut self,
+        now: Instant,
+        targets: &Targets,
+        is_responsive: impl Fn(Actor) -> bool,
+    ) {
+        let nodes = || targets.owners.into_iter().chain([targets.authority]).flatten();
+        self.replicas.retain(|replica| {
+            let engaged = replica.reserved > 0 || replica.in_flight.is_some();
+            is_responsive(replica.node) && (engaged || nodes().any(|node| node == replica.node))
+        });
+        for node in nodes() {
+            if self.replicas.iter().all(|replica| replica.node != node) {
+                let admitted = self.replicated;
+                let replica = Replica { node, admitted, reserved: 0, updated_at: now, in_flight: None };
+                self.replicas.push(replica);
+            }
+        }
+        if !targets.owner_missing {
+            let acknowledged = self.replicas.iter().map(|replica| replica.admitted).min();
+            self.replicated = self.replicated.max(acknowledged.unwrap_or(self.admitted));
+        }
+    }
+}
+
+fn take_in_flight(
+    replicas: &mut [Replica],
+    node: Actor,
+    seq: u32,
+) -> Option<(&mut Replica, InFlight)> {
+    let replica = replicas.iter_mut().find(|replica| replica.node == node)?;
+    let in_flight = replica.in_flight.take_if(|in_flight| in_flight.seq == Some(seq))?;
+    Some((replica, in_flight))
+}

@@ -1,0 +1,356 @@
+//! Reliable requests to peers over datagrams.
+//!
+//! A request is retransmitted until its response arrives. Retransmissions also travel through a third
+//! node, so one broken link does not make a peer look dead. A peer that responds on no route for
+//! [`Links::timeout`] becomes unresponsive, and its pending requests fail.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use crate::base::Actor;
+use crate::cluster::wire::usage::{Body, Relay, Request, Response, UsageMessage};
+
+/// Minimum silence before a peer is unresponsive. It allows about 15 attempts on two routes.
+pub(super) const MIN_TIMEOUT: Duration = Duration::from_millis(150);
+/// Timeout for a peer that has never responded, whose round-trip time is therefore unknown.
+const FIRST_TIMEOUT: Duration = Duration::from_millis(250);
+const MIN_RETRANSMIT: Duration = Duration::from_millis(10);
+/// Retransmission interval for an unresponsive peer.
+const PROBE_INTERVAL: Duration = Duration::from_millis(40);
+/// A relay becomes the preferred route if no direct response has arrived for this long. The direct
+/// route is then tried again at the same interval.
+const DIRECT_RETRY: Duration = Duration::from_millis(100);
+/// Requests that are retransmitted to a silent peer. The others wait until it responds.
+const MAX_BLIND_RETRANSMITS: usize = 3;
+
+/// Whether a peer implements the usage protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Support {
+    /// It has sent a usage message.
+    Current,
+    /// It sends other gossip, but ignores usage requests.
+    Legacy,
+    /// There is no evidence yet.
+    Unknown,
+}
+
+/// A request that this node sent.
+#[derive(Debug)]
+pub(super) struct Sent {
+    pub(super) to: Actor,
+    pub(super) seq: u32,
+    pub(super) request: Request,
+}
+
+/// The origin of a received request, and what its response must repeat.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Requester {
+    pub(super) actor: Actor,
+    pub(super) seq: u32,
+    sent_at: u32,
+    via: Option<Actor>,
+}
+
+/// A received message that the caller must handle.
+#[derive(Debug)]
+pub(super) enum Received {
+    Request(Requester, Request),
+    Response(Sent, Response),
+}
+
+/// The links to all running peers.
+#[derive(Debug)]
+pub(super) struct Links {
+    own: Actor,
+    started: Instant,
+    epoch: u32,
+    last_seq: u32,
+    /// Rotates through the candidates for relaying.
+    next_relay: usize,
+    peers: BTreeMap<Actor, Link>,
+    /// Messages and their next hops.
+    outbox: Vec<(Actor, UsageMessage)>,
+}
+
+#[derive(Debug, Default)]
+struct Link {
+    current: bool,
+    /// Any datagram has arrived directly from the peer.
+    gossips: bool,
+    unresponsive: bool,
+    epoch: u32,
+    pending: BTreeMap<u32, Pending>,
+    /// Since when a response has been outstanding.
+    waiting_since: Option<Instant>,
+    last_response: Option<Instant>,
+    last_direct_response: Option<Instant>,
+    last_direct_attempt: Option<Instant>,
+    via: Option<Actor>,
+    rtt: Option<Duration>,
+}
+
+#[derive(Debug)]
+struct Pending {
+    request: Request,
+    last_sent: Instant,
+}
+
+impl Links {
+    pub(super) fn new(own: Actor, now: Instant) -> Self {
+        let (peers, outbox) = (BTreeMap::new(), Vec::new());
+        Links { own, started: now, epoch: 0, last_seq: 0, next_relay: 0, peers, outbox }
+    }
+
+    /// Sets the running peers, and whether each has sent any datagram directly. Returns the pending
+    /// requests to peers that are gone.
+    pub(super) fn set_peers(&mut self, peers: &BTreeMap<Actor, bool>) -> Vec<Sent> {
+        let mut failed = Vec::new();
+        self.peers.retain(|peer, link| {
+            if !peers.contains_key(peer) {
+                failed.extend(link.take_pending(*peer));
+            }
+            link.via = link.via.filter(|via| peers.contains_key(via));
+            peers.contains_key(peer)
+        });
+        for (peer, gossips) in peers {
+            self.peers.entry(*peer).or_default().gossips = *gossips;
+        }
+        failed
+    }
+
+    pub(super) fn peers(&self) -> impl Iterator<Item = Actor> {
+        self.peers.keys().copied()
+    }
+
+    pub(super) fn support(&self, peer: Actor) -> Support {
+        self.peers.get(&peer).map_or(Support::Unknown, Link::support)
+    }
+
+    /// Whether requests to `peer` can be expected to succeed. A legacy peer is never responsive.
+    pub(super) fn is_responsive(&self, peer: Actor) -> bool {
+        self.peers.get(&peer).is_some_and(|link| !link.unresponsive)
+    }
+
+    /// How long `peer` may be silent before it is unresponsive.
+    pub(super) fn timeout(&self, peer: Actor) -> Duration {
+        self.peers.get(&peer).map_or(FIRST_TIMEOUT, Link::timeout)
+    }
+
+    /// The highest smoothed round-trip time, or zero if none is known.
+    pub(super) fn slowest_rtt(&self) -> Duration {
+        self.peers.values().filter_map(|link| link.rtt).max().unwrap_or_default()
+    }
+
+    /// Returns a sequence number that is higher than all earlier ones.
+    pub(super) fn next_seq(&mut self) -> u32 {
+        self.last_seq = self.last_seq.wrapping_add(1);
+        self.last_seq
+    }
+
+    /// Sends a request to a running peer, and returns its sequence number.
+    pub(super) fn send(&mut self, now: Instant, to: Actor, request: Request) -> u32 {
+        let seq = self.next_seq();
+        let Some(link) = self.peers.get_mut(&to) else { return seq };
+        link.waiting_since.get_or_insert(now);
+        link.pending.insert(seq, Pending { request, last_sent: now });
+        let via = link.via;
+        let try_direct = via.is_some() && !is_recent(link.last_direct_attempt, now);
+        self.transmit(now, to, seq, via);
+        if try_direct {
+            self.transmit(now, to, seq, None);
+        }
+        seq
+    }
+
+    /// Sends a response on the route by which its request arrived.
+    pub(super) fn respond(&mut self, to: Requester, response: Response) {
+        let Requester { actor, seq, sent_at, via } = to;
+        self.push(actor, via, (seq, sent_at), Body::Response(response));
+    }
+
+    /// Handles a message from the peer `sender`. Relayed, stale and duplicate messages yield `None`.
+    pub(super) fn receive(
+        &mut self,
+        now: Instant,
+        sender: Actor,
+        message: UsageMessage,
+    ) -> Option<Received> {
+        let (actor, via) = match message.relay {
+            None => (sender, None),
+            Some(Relay { from, to }) if to == self.own => (from, Some(sender)),
+            Some(Relay { from, to }) => {
+                // Only the first hop relays, so a message cannot loop.
+                if from == sender && self.peers.contains_key(&to) {
+                    self.outbox.push((to, message));
+                }
+                return None;
+            }
+        };
+        if let Some(link) = self.peers.get_mut(&actor) {
+            link.current = true;
+            link.epoch = link.epoch.max(message.epoch);
+        }
+        let requester = Requester { actor, seq: message.seq, sent_at: message.sent_at, via };
+        match message.body {
+            Body::Request(_) if message.peer_epoch != self.epoch => {
+                self.respond(requester, Response::Stale);
+                None
+            }
+            Body::Request(request) => Some(Received::Request(requester, request)),
+            Body::Response(response) => self.receive_response(now, requester, response),
+        }
+    }
+
+    /// Retransmits overdue requests. Returns the requests to peers that have timed out.
+    pub(super) fn poll(&mut self, now: Instant) -> Vec<Sent> {
+        let (mut failed, mut overdue) = (Vec::new(), Vec::new());
+        for (peer, link) in &mut self.peers {
+            if link.deadline().is_some_and(|deadline| now >= deadline) {
+                link.unresponsive = true;
+                failed.extend(link.take_pending(*peer));
+            }
+            let due = link.retransmissions().filter(|(_, at)| now >= *at);
+            overdue.extend(due.map(|(seq, _)| (*peer, seq, link.via)));
+        }
+        for (peer, seq, via) in overdue {
+            self.transmit(now, peer, seq, None);
+            // Try the known relay once in two attempts, because it may be the one that has failed.
+            let known = via.filter(|_| self.next_relay.is_multiple_of(2));
+            let relay = self.pick_relay(peer);
+            if let Some(relay) = known.or(relay) {
+                self.transmit(now, peer, seq, Some(relay));
+            }
+        }
+        failed
+    }
+
+    /// When [`Links::poll`] has work to do.
+    pub(super) fn due(&self) -> Option<Instant> {
+        let times = |link: &Link| link.retransmissions().map(|(_, at)| at).chain(link.deadline()).min();
+        self.peers.values().filter_map(times).min()
+    }
+
+    /// Starts a new epoch after this node stalled. Requests that waited in its socket become stale.
+    /// Returns this node's pending requests, which are outdated as well.
+    pub(super) fn resume(&mut self) -> Vec<Sent> {
+        self.epoch += 1;
+        self.outbox.clear();
+        self.peers.iter_mut().flat_map(|(peer, link)| link.take_pending(*peer)).collect()
+    }
+
+    pub(super) fn has_output(&self) -> bool {
+        !self.outbox.is_empty()
+    }
+
+    /// Takes the messages to send, with their next hops. The caller sets `view` and `backlog`.
+    pub(super) fn take_output(&mut self) -> Vec<(Actor, UsageMessage)> {
+        std::mem::take(&mut self.outbox)
+    }
+
+    fn receive_response(
+        &mut self,
+        now: Instant,
+        from: Requester,
+        response: Response,
+    ) -> Option<Received> {
+        let Requester { actor, seq, sent_at, via } = from;
+        let rtt = Duration::from_micros(self.timestamp(now).wrapping_sub(sent_at).into());
+        let link = self.peers.get_mut(&actor)?;
+        if via.is_none() {
+            link.last_direct_response = Some(now);
+        }
+        link.via = via.filter(|_| !is_recent(link.last_direct_response, now));
+        (link.unresponsive, link.last_response) = (false, Some(now));
+        let is_stale = response == Response::Stale;
+        let pending = if is_stale { None } else { link.pending.remove(&seq) };
+        link.waiting_since = (!link.pending.is_empty()).then_some(now);
+        if is_stale {
+            // The peer is back, and its new epoch is known.
+            self.transmit(now, actor, seq, via);
+        }
+        let Pending { request, .. } = pending?;
+        let link = self.peers.get_mut(&actor)?;
+        link.rtt = Some(link.rtt.map_or(rtt, |smoothed| (smoothed * 7 + rtt) / 8));
+        Some(Received::Response(Sent { to: actor, seq, request }, response))
+    }
+
+    fn transmit(&mut self, now: Instant, to: Actor, seq: u32, via: Option<Actor>) {
+        let Some(link) = self.peers.get_mut(&to) else { return };
+        let Some(pending) = link.pending.get_mut(&seq) else { return };
+        pending.last_sent = now;
+        if via.is_none() {
+            link.last_direct_attempt = Some(now);
+        }
+        let body = Body::Request(pending.request.clone());
+        self.push(to, via, (seq, self.timestamp(now)), body);
+    }
+
+    fn push(&mut self, to: Actor, via: Option<Actor>, (seq, sent_at): (u32, u32), body: Body) {
+        let link = self.peers.get(&to);
+        let message = UsageMessage {
+            relay: via.map(|_| Relay { from: self.own, to }),
+            seq,
+            sent_at,
+            epoch: self.epoch,
+            peer_epoch: link.map_or(0, |link| link.epoch),
+            view: 0,
+            backlog: false,
+            bypassed: link.is_some_and(|link| link.unresponsive),
+            body,
+        };
+        self.outbox.push((via.unwrap_or(to), message));
+    }
+
+    fn pick_relay(&mut self, to: Actor) -> Option<Actor> {
+        let usable = self.peers.iter().filter(|(peer, link)| **peer != to && !link.unresponsive);
+        let candidates: Vec<Actor> = usable.map(|(peer, _)| *peer).collect();
+        self.next_relay += 1;
+        candidates.get(self.next_relay / 2 % candidates.len().max(1)).copied()
+    }
+
+    fn timestamp(&self, now: Instant) -> u32 {
+        now.saturating_duration_since(self.started).as_micros() as u32
+    }
+}
+
+impl Link {
+    fn support(&self) -> Support {
+        match (self.current, self.unresponsive && self.gossips) {
+            (true, _) => Support::Current,
+            (false, true) => Support::Legacy,
+            (false, false) => Support::Unknown,
+        }
+    }
+
+    fn timeout(&self) -> Duration {
+        self.rtt.map_or(FIRST_TIMEOUT, |rtt| MIN_TIMEOUT.max(8 * rtt))
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        self.waiting_since.map(|since| since + self.timeout())
+    }
+
+    /// The requests that will be retransmitted, and when.
+    fn retransmissions(&self) -> impl Iterator<Item = (u32, Instant)> {
+        let interval = match self.support() {
+            // A legacy peer gets one attempt, in case it was classified wrongly.
+            Support::Legacy => self.timeout(),
+            _ if self.unresponsive => PROBE_INTERVAL,
+            _ => MIN_RETRANSMIT.max(self.rtt.map_or(2 * MIN_RETRANSMIT, |rtt| 2 * rtt)),
+        };
+        let eligible = self.pending.iter().enumerate().filter(|(index, (_, pending))| {
+            *index < MAX_BLIND_RETRANSMITS || self.last_response > Some(pending.last_sent)
+        });
+        eligible.map(move |(_, (seq, pending))| (*seq, pending.last_sent + interval))
+    }
+
+    fn take_pending(&mut self, to: Actor) -> impl Iterator<Item = Sent> + use<> {
+        self.waiting_since = None;
+        let pending = std::mem::take(&mut self.pending).into_iter();
+        pending.map(move |(seq, Pending { request, .. })| Sent { to, seq, request })
+    }
+}
+
+fn is_recent(at: Option<Instant>, now: Instant) -> bool {
+    at.is_some_and(|at| now.saturating_duration_since(at) < DIRECT_RETRY)
+}

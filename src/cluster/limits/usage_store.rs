@@ -1,0 +1,103 @@
+//! Reads `usage.bin` in `state_dir`, and writes it on a separate thread so that a slow disk delays
+//! neither gossip nor requests. Failures are logged, and never stop the node.
+
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::{SyncSender, sync_channel};
+
+use tokio::sync::oneshot;
+
+use super::usage_file::UsageFile;
+use crate::base::whole_file::{self, Access};
+use crate::base::{file, time};
+use crate::traffic::UsageSource;
+
+const FILE: &str = "usage.bin";
+const TEMPORARY: &str = "usage.bin.new";
+/// A larger file is ignored. It would hold about 50 million keys.
+const MAX_SIZE: u64 = 2 << 30;
+
+/// The owner tables to write, and whom to notify afterward.
+type Job = (UsageFile, Option<oneshot::Sender<()>>);
+
+#[derive(Debug)]
+pub(in crate::cluster) struct UsageStore {
+    path: PathBuf,
+    jobs: SyncSender<Job>,
+    unfinished: Arc<AtomicUsize>,
+}
+
+impl UsageStore {
+    /// Starts the writer thread, which adds the local buckets of `usage` to each file.
+    pub(in crate::cluster) fn start(dir: &Path, usage: Arc<dyn UsageSource>) -> io::Result<Self> {
+        // There is room for the final save behind a periodic one.
+        let (jobs, queue) = sync_channel::<Job>(2);
+        let unfinished = Arc::new(AtomicUsize::new(0));
+        let store = UsageStore { path: dir.join(FILE), jobs, unfinished: Arc::clone(&unfinished) };
+        let (path, temporary) = (dir.join(FILE), dir.join(TEMPORARY));
+        std::thread::Builder::new().name("usage writer".to_owned()).spawn(move || {
+            let mut failing = false;
+            for (mut file, done) in queue {
+                let unix_ms = time::unix_ms();
+                usage.save_buckets(time::now(), &mut |saved| file.push_local(unix_ms, &saved));
+                let written = whole_file::replace_by(&temporary, &path, &file.finish(), Access::PRIVATE);
+                let path = path.display();
+                match &written {
+                    Err(error) if !failing => tracing::warn!(
+                        %path, %error,
+                        "cannot save rate limit usage; quotas will reset if all nodes stop"
+                    ),
+                    Ok(()) if failing => tracing::info!(%path, "saving rate limit usage again"),
+                    _ => {}
+                }
+                failing = written.is_err();
+                unfinished.fetch_sub(1, Ordering::Relaxed);
+                done.map(|done| done.send(()));
+            }
+        })?;
+        Ok(store)
+    }
+
+    /// Passes the saved file to `restore`, if there is one.
+    pub(in crate::cluster) fn load<E: std::fmt::Display>(
+        &self,
+        restore: impl FnOnce(&[u8]) -> Result<(), E>,
+    ) {
+        let error = match self.read() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return,
+            Err(error) => error.to_string(),
+            Ok(bytes) => match restore(&bytes) {
+                Ok(()) => return,
+                Err(error) => error.to_string(),
+            },
+        };
+        let path = self.path.display();
+        tracing::warn!(%path, %error, "cannot restore rate limit usage; starting without it");
+    }
+
+    /// Whether a file is still being written.
+    pub(in crate::cluster) fn is_busy(&self) -> bool {
+        self.unfinished.load(Ordering::Relaxed) > 0
+    }
+
+    /// Writes `file` in the background. `done` is notified afterward, or dropped if the writer is stuck.
+    pub(in crate::cluster) fn save(&self, file: UsageFile, done: Option<oneshot::Sender<()>>) {
+        self.unfinished.fetch_add(1, Ordering::Relaxed);
+        if self.jobs.try_send((file, done)).is_err() {
+            self.unfinished.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+
+    fn read(&self) -> io::Result<Vec<u8>> {
+        let mut file = file::open(&self.path)?;
+        let metadata = file.metadata()?;
+        if !metadata.is_file() || metadata.len() > MAX_SIZE {
+            return Err(io::Error::other("not a regular file of at most 2 GiB"));
+        }
+        let mut bytes = Vec::new();
+        file.read_to_end(&mut bytes)?;
+        Ok(bytes)
+    }
+}

@@ -1,0 +1,49 @@
+//! The state that all exact limits of a node share with the cluster thread.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+
+use crate::traffic::cluster_api::TokenOutcome;
+use crate::traffic::wakeup::CoalescedWakeup;
+
+/// Outcomes that can wait for the cluster thread. The queue fills only if that thread is stuck.
+const MAX_OUTCOMES: usize = 1 << 16;
+
+#[derive(Debug, Default)]
+pub(super) struct ExactChannel {
+    outcomes: Mutex<Vec<TokenOutcome>>,
+    /// Notified when an outcome is queued.
+    pub(super) wakeup: CoalescedWakeup,
+    has_peers: AtomicBool,
+}
+
+impl ExactChannel {
+    /// Queues an outcome. Returns `false` if the queue is full.
+    pub(super) fn push(&self, outcome: TokenOutcome) -> bool {
+        {
+            let mut outcomes = self.outcomes.lock();
+            if outcomes.len() >= MAX_OUTCOMES {
+                return false;
+            }
+            outcomes.push(outcome);
+        }
+        self.wakeup.notify();
+        true
+    }
+
+    /// Moves the queued outcomes to `out`, oldest first.
+    pub(super) fn take(&self, out: &mut Vec<TokenOutcome>) {
+        self.wakeup.rearm();
+        out.append(&mut self.outcomes.lock());
+    }
+
+    /// Whether any peer is running, including one that is leaving.
+    pub(super) fn has_peers(&self) -> bool {
+        self.has_peers.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_has_peers(&self, has_peers: bool) {
+        self.has_peers.store(has_peers, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,52 @@
+//! Keys of one shard that do not fit in their set.
+//!
+//! Hashing fills sets unevenly: a table that holds `max_keys` keys has no slot for about 14% of them.
+//! Evicting those keys would reset their quotas, so they are kept here instead.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use super::set::{Entry, KeyState};
+use super::{Spot, TableKey};
+use crate::traffic::limiter::meter::BucketState;
+
+/// Approximate memory per key, including the tree's unused slots.
+const BYTES_PER_KEY: usize = 110;
+
+/// Ordered by position in the shard, so that the keys of one dirty bit form a range.
+#[derive(Debug, Default)]
+pub(super) struct Overflow(BTreeMap<(u64, u64), KeyState>);
+
+impl Overflow {
+    pub(super) fn find(&mut self, at: Spot, key: TableKey) -> Option<Entry<'_>> {
+        self.0.get_mut(&(at.within, key.0)).map(KeyState::entry)
+    }
+
+    pub(super) fn insert(&mut self, at: Spot, state: KeyState) -> Entry<'_> {
+        self.0.entry((at.within, state.key.0)).or_insert(state).entry()
+    }
+
+    /// Removes the key that follows `at`, unless it has used more than `max_used`.
+    pub(super) fn evict_near(&mut self, at: Spot, max_used: BucketState) -> Option<KeyState> {
+        let (index, state) = self.0.range((at.within, 0)..).next().or(self.0.first_key_value())?;
+        let index = (state.slot.used <= max_used).then_some(*index)?;
+        self.0.remove(&index)
+    }
+
+    /// The keys whose position in the shard is in `range`.
+    pub(super) fn entries(
+        &mut self,
+        range: RangeInclusive<u64>,
+    ) -> impl Iterator<Item = (TableKey, Entry<'_>)> {
+        let states = self.0.range_mut((*range.start(), 0)..=(*range.end(), u64::MAX));
+        states.map(|(_, state)| (state.key, state.entry()))
+    }
+
+    pub(super) fn into_states(self) -> impl Iterator<Item = KeyState> {
+        self.0.into_values()
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.0.len() * BYTES_PER_KEY
+    }
+}

@@ -1,0 +1,184 @@
+//! IDs for a list of limits that do not depend on the order of the list.
+//!
+//! Usage is stored under a limit's ID on other nodes and on disk. Every node must derive the same ID
+//! from its configuration alone, and common edits must not change it. The ID therefore covers the rule
+//! or route, the key, and the order of magnitude of the period, but not the rate. If a reload changes
+//! the ID anyway, the new limit takes over the old limit's state and remembers its ID.
+
+use std::sync::Arc;
+
+use super::{RequestLimit, RequestLimitPlan};
+use crate::base::LimitId;
+use crate::traffic::limiter::OtherIds;
+use crate::traffic::{Algorithm, ClockOrigin, LimitKey, Quota};
+
+/// The periods, in seconds, that separate limits per second, minute, hour, day, week and month.
+const PERIOD_CLASSES: [f64; 5] = [25.0, 1500.0, 36_000.0, 216_000.0, 1_250_000.0];
+
+/// Builds the limits of one rule or route. `plans` have the positional IDs from the configuration.
+///
+/// A limit continues the state of its counterpart in `previous`, which may also contain the limits of
+/// other routes. `create` builds a limit that has no counterpart.
+pub fn load_limits(
+    plans: &[RequestLimitPlan],
+    previous: &[&Arc<RequestLimit>],
+    origin: ClockOrigin,
+    create: impl Fn(RequestLimitPlan) -> RequestLimit,
+) -> Vec<Arc<RequestLimit>> {
+    let Some(list) = plans.first().map(|first| first.limit.id) else { return Vec::new() };
+    let in_list = |old: &&Arc<RequestLimit>| ids_of(old).is_some_and(|ids| ids.list == list);
+    let previous = previous.iter().copied().filter(in_list).collect();
+    let mut identified = plans.to_vec();
+    for (index, plan) in identified.iter_mut().enumerate() {
+        plan.limit.id = stable_id(list, plans, index);
+    }
+    let counterparts = counterparts(&identified, previous);
+    let limits = identified.into_iter().zip(counterparts).zip(plans);
+    let limits = limits.map(|((plan, old), configured)| {
+        let previous = old.and_then(|old| match old.plan().limit.id {
+            id if id == plan.limit.id => ids_of(old)?.previous,
+            id => Some(id),
+        });
+        let ids = OtherIds { list, positional: configured.limit.id, previous };
+        let limit = match old {
+            Some(old) if *old.plan() == plan && ids_of(old) == Some(ids) => return Arc::clone(old),
+            Some(old) => old.succeed(plan, origin),
+            None => create(plan),
+        };
+        limit.limiter().set_other_ids(ids);
+        Arc::new(limit)
+    });
+    limits.collect()
+}
+
+fn ids_of(limit: &RequestLimit) -> Option<OtherIds> {
+    limit.limiter().other_ids()
+}
+
+/// Pairs each plan with the previous limit that has the same ID, or else the same key and algorithm,
+/// or else the same key.
+fn counterparts<'a>(
+    plans: &[RequestLimitPlan],
+    mut previous: Vec<&'a Arc<RequestLimit>>,
+) -> Vec<Option<&'a Arc<RequestLimit>>> {
+    let criteria: [fn(&RequestLimitPlan, &RequestLimitPlan) -> bool; 3] = [
+        |old, new| old.limit.id == new.limit.id,
+        |old, new| key_name(old) == key_name(new) && old.limit.algorithm == new.limit.algorithm,
+        |old, new| key_name(old) == key_name(new),
+    ];
+    let mut pairs = vec![None; plans.len()];
+    for matches in criteria {
+        for (plan, pair) in plans.iter().zip(&mut pairs).filter(|(_, pair)| pair.is_none()) {
+            let found = previous.iter().position(|old| matches(old.plan(), plan));
+            *pair = found.map(|index| previous.remove(index));
+        }
+    }
+    pairs
+}
+
+/// Returns the ID of `plans[index]`. This is part of the wire protocol and of the usage file.
+fn stable_id(list: LimitId, plans: &[RequestLimitPlan], index: usize) -> LimitId {
+    let coarse = |plan: &RequestLimitPlan| {
+        let (_, period) = size_and_period(plan);
+        let class = PERIOD_CLASSES.iter().filter(|bound| period >= **bound).count();
+        format!("limit {} {class} {}", key_name(plan), plan.limit.shadow)
+    };
+    let plan = &plans[index];
+    let name = coarse(plan);
+    if plans.iter().filter(|other| coarse(other) == name).count() == 1 {
+        return list.part(&name);
+    }
+    let (size, period) = size_and_period(plan);
+    let identical =
+        |other: &&RequestLimitPlan| coarse(other) == name && size_and_period(other) == (size, period);
+    let ordinal = plans[..index].iter().filter(identical).count();
+    list.part(&format!("{name} {size:.3} {period:.3} {ordinal}"))
+}
+
+fn key_name(plan: &RequestLimitPlan) -> String {
+    match (&plan.header, plan.limit.key) {
+        _ if plan.per_user => "user".to_owned(),
+        (Some(header), _) => format!("header:{header}"),
+        (None, LimitKey::Client) => "client".to_owned(),
+        (None, LimitKey::Rule) => "rule".to_owned(),
+        (None, LimitKey::Identity) => "identity".to_owned(),
+    }
+}
+
+/// The tokens in a full bucket, and the seconds that an empty bucket takes to refill.
+fn size_and_period(plan: &RequestLimitPlan) -> (f64, f64) {
+    match plan.limit.algorithm {
+        Algorithm::TokenBucket(Quota { rate, burst }) => (burst, burst / rate),
+        Algorithm::FixedWindow { limit, window } => (f64::from(limit.get()), window.as_secs_f64()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::IpAddr;
+    use std::time::Instant;
+
+    use super::*;
+    use crate::base::time;
+    use crate::traffic::{Decision, LimitPlan, textbook};
+
+    const SECOND: f64 = 1.0;
+    const HOUR: f64 = 3600.0;
+    const DAY: f64 = 86_400.0;
+
+    /// Loads limits of `size` requests per `period` seconds.
+    fn load(
+        limits: &[(f64, f64)],
+        previous: &[Arc<RequestLimit>],
+        now: Instant,
+    ) -> Vec<Arc<RequestLimit>> {
+        let plan = |(position, &(size, period)): (usize, &(f64, f64))| {
+            let algorithm = Algorithm::TokenBucket(Quota { rate: size / period, burst: size });
+            let limit = LimitPlan { id: LimitId(position as u64), ..textbook::plan(algorithm) };
+            let name = position.to_string().into();
+            RequestLimitPlan { name, limit, header: None, per_user: false, told: false }
+        };
+        let plans: Vec<_> = limits.iter().enumerate().map(plan).collect();
+        let create = |plan| RequestLimit::new(plan, (1, 2), now, |_| {});
+        load_limits(&plans, &previous.iter().collect::<Vec<_>>(), now.into(), create)
+    }
+
+    fn ids(limits: &[(f64, f64)]) -> Vec<LimitId> {
+        load(limits, &[], time::now()).iter().map(|limit| limit.plan().limit.id).collect()
+    }
+
+    #[test]
+    fn the_id_does_not_depend_on_position_neighbors_or_rate() {
+        let daily = ids(&[(100.0, DAY)])[0];
+        assert_eq!(ids(&[(5.0, SECOND), (100.0, DAY)])[1], daily);
+        assert_eq!(ids(&[(200.0, DAY), (20.0, HOUR), (5.0, SECOND)])[0], daily);
+    }
+
+    #[test]
+    fn similar_and_identical_limits_have_different_ids() {
+        let all = ids(&[(100.0, DAY), (50.0, DAY), (100.0, DAY)]);
+        assert!(all[0] != all[1] && all[0] != all[2] && all[1] != all[2]);
+        assert_eq!(ids(&[(50.0, DAY), (100.0, DAY)]), [all[1], all[0]]);
+    }
+
+    #[test]
+    fn usage_follows_a_limit_through_edits_of_its_list() {
+        let (now, client) = (time::now(), IpAddr::from([192, 0, 2, 1]));
+        let mut limits = load(&[(1.0, DAY)], &[], now);
+        assert_eq!(limits[0].limiter().admit(client, now), Decision::Admit);
+        let edits: [(&[(f64, f64)], usize); 4] = [
+            (&[(1000.0, SECOND), (1.0, DAY)], 1),
+            (&[(7.0, DAY), (1.0, DAY), (1000.0, SECOND)], 1),
+            (&[(1.0, DAY)], 0),
+            (&[(1.0, HOUR)], 0),
+        ];
+        for (edit, used) in edits {
+            limits = load(edit, &limits, now);
+            for (index, limit) in limits.iter().enumerate() {
+                let admitted = limit.limiter().admit(client, now) == Decision::Admit;
+                assert_eq!(admitted, index != used, "limit {index} of {edit:?}");
+            }
+        }
+        assert_eq!(ids_of(&limits[0]).unwrap().previous, Some(ids(&[(1.0, DAY)])[0]));
+    }
+}
