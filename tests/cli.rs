@@ -312,7 +312,7 @@ fn keys_are_made_changed_and_never_shown() {
 
     assert_eq!(keys("install").0, Some(0));
     let (code, said) = keys("remove 1");
-    assert!(code == Some(1) && said.contains("seals"), "{said}");
+    assert!(code == Some(1) && said.contains("primary encryption key"), "{said}");
     let (code, said) = keys("use 9");
     assert!(code == Some(1) && said.contains("no key 9"), "{said}");
     assert_eq!((keys("use 0").0, keys("use").0), (Some(2), Some(2)));

@@ -67,8 +67,8 @@ fn without_route(plan: &ClusterPlan, bound: SocketAddr) -> IpAddr {
         tracing::warn!(
             target: LOG,
             addresses = named.join(", "),
-            "cannot tell which address peers find this node at, for there is no default route: until one \
-             joins it is the loopback's; set `cluster.advertise_addr`"
+            "cannot determine the address to advertise because there is no default route; \
+             using the loopback address until a peer joins; set `cluster.advertise_addr`"
         );
         Ipv4Addr::LOCALHOST.into()
     })

@@ -88,7 +88,8 @@ pub(super) fn run(
         tracing::info!(
             target: LOG,
             %error,
-            "gossip runs as all other threads do: with LimitNICE=-19 or CAP_SYS_NICE, limits of the cluster hold better while all processors are busy"
+            "cannot raise the gossip thread's priority; set LimitNICE=-19 or grant \
+             CAP_SYS_NICE to keep cluster-wide limits accurate when all CPUs are busy"
         );
     }
     let runtime = match Builder::new_current_thread().enable_all().build() {
@@ -117,9 +118,9 @@ pub(super) fn run(
         match ended {
             Ok(Ok(())) => return,
             Ok(Err(error)) => {
-                tracing::error!(target: LOG, %error, "the gossip socket failed; trying again")
+                tracing::error!(target: LOG, %error, "the gossip socket failed; retrying")
             }
-            Err(_) => tracing::error!(target: LOG, "the gossip agent panicked; it starts anew"),
+            Err(_) => tracing::error!(target: LOG, "the gossip agent panicked; restarting it"),
         }
         agent.status.restarts.fetch_add(1, Ordering::Relaxed);
         std::thread::sleep(Duration::from_millis(500));
@@ -196,12 +197,12 @@ fn enlarge_buffer(socket: &UdpSocket) {
             target: LOG,
             asked = RECEIVE_BUFFER,
             got = got / 2,
-            "the gossip socket has a smaller receive buffer than it should: bursts may be lost; \
-             `sysctl -w net.core.rmem_max={RECEIVE_BUFFER}` mends it from the next start on"
+            "gossip receive buffer is smaller than requested, so bursts may be dropped; run \
+             `sysctl -w net.core.rmem_max={RECEIVE_BUFFER}` and restart the node"
         ),
         Ok(_) => {}
         Err(error) => {
-            tracing::info!(target: LOG, %error, "the gossip socket keeps its small receive buffer")
+            tracing::info!(target: LOG, %error, "cannot enlarge the gossip receive buffer")
         }
     }
 }

@@ -26,7 +26,7 @@ pub(super) const MOST_CALLS: usize = 4;
 const MOST_WAITING: usize = 16;
 
 /// Why a stream is over that the other end closed.
-pub(super) const CLOSED: &str = "the other end closed it";
+pub(super) const CLOSED: &str = "connection closed by peer";
 
 /// What one peer answered.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,22 +41,22 @@ pub struct PeerAnswer {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoAnswer {
     /// It has too much to answer, or ends.
-    #[error("has no time to answer")]
+    #[error("is too busy to respond")]
     Busy,
     /// Its answer is larger than [`MOST_ANSWER`].
-    #[error("has more to say than the {} MiB that an answer may have", MOST_ANSWER >> 20)]
+    #[error("has a response larger than the {} MiB limit", MOST_ANSWER >> 20)]
     TooLarge,
     /// Its version knows no calls, or not this question.
-    #[error("runs an older version, which does not answer this")]
+    #[error("runs an older version that does not support this query")]
     Older,
     /// Nothing came in time.
-    #[error("did not answer within {} s", ANSWER_TIMEOUT.as_secs())]
+    #[error("did not respond within {} s", ANSWER_TIMEOUT.as_secs())]
     TimedOut,
     /// It was not asked: the call went to as many as it may.
-    #[error("was not asked: one call reaches {} nodes", MOST_ASKED)]
+    #[error("was not queried: a query is limited to {} nodes", MOST_ASKED)]
     NotAsked,
     /// The call failed on its way.
-    #[error("cannot be asked: {0}")]
+    #[error("cannot be queried: {0}")]
     Failed(String),
 }
 
@@ -81,7 +81,7 @@ impl NoAnswer {
         match number {
             1 => NoAnswer::Busy,
             2 => NoAnswer::TooLarge,
-            other => NoAnswer::Failed(format!("it refused, for reason {other}")),
+            other => NoAnswer::Failed(format!("the peer rejected the query with code {other}")),
         }
     }
 }

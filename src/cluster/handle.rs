@@ -149,7 +149,7 @@ impl Cluster {
     /// by name. Takes [`ANSWER_TIMEOUT`] at most, once it is this call's turn.
     pub async fn call_peers(&self, to: Option<&NodeName>, question: Vec<u8>) -> Vec<PeerAnswer> {
         if question.len() > MOST_QUESTION {
-            let why = format!("the question is longer than {MOST_QUESTION} bytes");
+            let why = format!("the query is longer than {MOST_QUESTION} bytes");
             return self.unanswered(to, &why);
         }
         // Never closed.
@@ -164,7 +164,7 @@ impl Cluster {
         let answered = timeout(ANSWER_TIMEOUT + Duration::from_secs(1), answered);
         match answered.await {
             Ok(Ok(answers)) if sent => answers,
-            _ => self.unanswered(to, "the gossip agent of this node does not run"),
+            _ => self.unanswered(to, "this node's gossip agent is not running"),
         }
     }
 
@@ -203,7 +203,7 @@ impl Cluster {
     fn send(&self, command: AgentCommand) {
         let Some(commands) = &self.commands else { return };
         if commands.try_send(command).is_err() {
-            tracing::warn!("the gossip agent accepts no commands");
+            tracing::warn!("the gossip agent is not accepting commands");
         }
     }
 }

@@ -37,11 +37,11 @@ fn pair(one: Spoken, other: Spoken) -> Fabric {
 #[test]
 fn a_sender_that_is_not_accepted_is_named_with_the_cause() {
     let cases: [(Spoken, Spoken, &str); 5] = [
-        ((&[1], "a"), (&[2], "a"), "by a key that is not in the `cluster.keys_file`"),
-        ((&[1], "a"), (&[1], "b"), "its `cluster.keys_file` or its `cluster.label` is another"),
-        ((&[1], "a"), (&[], "a"), "is not sealed"),
+        ((&[1], "a"), (&[2], "a"), "with a key that is not in this node's `cluster.keys_file`"),
+        ((&[1], "a"), (&[1], "b"), "`cluster.keys_file` or `cluster.label` differs"),
+        ((&[1], "a"), (&[], "a"), "is not encrypted"),
         ((&[], "a"), (&[1], "a"), "this node has no `cluster.keys_file`"),
-        ((&[], "a"), (&[], "b"), "of another `cluster.label` than `a`"),
+        ((&[], "a"), (&[], "b"), "a `cluster.label` other than `a`"),
     ];
     for (one, other, seen) in cases {
         let mut fabric = pair(one, other);
@@ -68,7 +68,7 @@ fn a_node_that_receives_nothing_reports_that() {
     fabric.run(11 * SECOND);
     let fault = fabric.machine(deaf).alone().unwrap_or_default();
     assert!(
-        fault.contains("nothing comes from 10.0.0.1:9090") && fault.contains("firewall"),
+        fault.contains("no gossip received from 10.0.0.1:9090") && fault.contains("firewall"),
         "{fault}"
     );
     fabric.heal();

@@ -692,7 +692,7 @@ impl Fabric {
             Flow::Closed => {
                 self.pipes.remove(&to);
                 self.flows_until.remove(&to);
-                StreamEvent::Closed("the other end closed it")
+                StreamEvent::Closed("connection closed by peer")
             }
             Flow::Bytes(bytes) => {
                 for event in bytes.chunks(16 << 10).map(StreamEvent::Bytes) {

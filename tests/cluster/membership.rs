@@ -327,7 +327,7 @@ fn a_second_node_at_one_address_is_refused_and_the_first_stays() {
     fabric.start(rival);
     fabric.run(10 * SECOND);
     let fault = fabric.machine(rival).fault().unwrap_or_default().to_owned();
-    assert!(fault.contains("held by the node `n1`"), "{fault}");
+    assert!(fault.contains("in use by node `n1`"), "{fault}");
     assert_eq!(fabric.machine(rival).members().len(), 1);
     fabric.kill(rival);
     assert!(fabric.one_view(), "{}", fabric.describe_views());

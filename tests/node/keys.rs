@@ -141,7 +141,7 @@ async fn a_bad_key_file_changes_nothing_and_is_reported() {
     let foreign = file.with_extension("foreign");
     keys::generate(&foreign).unwrap();
     for (bad, words) in [
-        (b"key 1 00\n".to_vec(), "line 1: this is not a key"),
+        (b"key 1 00\n".to_vec(), "line 1: malformed key"),
         (fs::read(&foreign).unwrap(), "another cluster"),
         (Vec::new(), "no key"),
     ] {

@@ -307,7 +307,7 @@ impl<'a> AgentLoop<'a> {
             to => to,
         };
         if let Err(error) = self.socket.try_send_to(bytes, to) {
-            tracing::debug!(target: LOG, %to, %error, "a gossip datagram was not sent");
+            tracing::debug!(target: LOG, %to, %error, "cannot send a gossip datagram");
         }
     }
 

@@ -13,7 +13,7 @@ pub enum ClusterError {
     #[error(
         "cannot listen for gossip at {address} (UDP): {error}; {}change `cluster.bind_addr`",
         match error.kind() {
-            io::ErrorKind::AddrInUse => "another program has this port (see `ss -lunp`): stop it, or ",
+            io::ErrorKind::AddrInUse => "another process is using this port (see `ss -lunp`): stop it, or ",
             _ => "",
         }
     )]
@@ -26,7 +26,7 @@ pub enum ClusterError {
     /// The listener of push/pull.
     #[error(
         "cannot listen for push/pull at {address} (TCP): {error}{}; change `cluster.sync_addr`, \
-         which is `cluster.bind_addr` unless it is written",
+         which defaults to `cluster.bind_addr`",
         port_in_use(.error, .address).map(|holder| format!("; {holder}")).unwrap_or_default()
     )]
     BindSync {
@@ -37,9 +37,9 @@ pub enum ClusterError {
     },
     /// Plaintext and a public address.
     #[error(
-        "`cluster.{field}`: {address} is a public address and gossip is plaintext; seal it by \
-         `cluster.keys_file` (`tidegate keys generate` makes one), use a private address, or write \
-         `cluster.insecure: true` to allow it"
+        "`cluster.{field}`: {address} is a public address and gossip is plaintext; set \
+         `cluster.keys_file` to encrypt gossip (`tidegate keys generate` creates the \
+         file), use a private address, or set `cluster.insecure: true`"
     )]
     Public {
         /// `bind_addr`, `sync_addr`, `advertise_addr` or `peers`.

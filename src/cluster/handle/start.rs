@@ -115,7 +115,9 @@ impl Cluster {
             Ok(Err(error)) => Err(ClusterError::Thread(error)),
             Err(_) => {
                 cluster.commands = None;
-                Err(ClusterError::Thread(io::Error::other("the gossip thread ended at once")))
+                Err(ClusterError::Thread(io::Error::other(
+                    "the gossip thread exited during startup",
+                )))
             }
         }
     }
@@ -155,9 +157,9 @@ fn load_state(
     let Some(path) = &plan.state_dir else {
         tracing::info!(
             target: LOG,
-            "no `cluster.state_dir`: after a restart this node has a new id, takes its place by the clock \
-             and by what peers know, and finds them by its seeds alone; bans and other overrides come from peers, \
-             and are gone when all nodes are down at once"
+            "`cluster.state_dir` is not set: after a restart this node gets a new ID and \
+             finds the cluster only through its seeds, and bans and other overrides are \
+             lost if all nodes are down at the same time"
         );
         return Ok((fresh()?, State::default(), None));
     };
@@ -172,7 +174,7 @@ fn load_state(
     tracing::info!(
         target: LOG,
         %node, peers = state.peers.len(), path = %dir.path().display(),
-        "state is kept"
+        "state persistence enabled"
     );
     let writer = StateWriter::start(dir, node, Arc::clone(overrides));
     Ok((node, state, Some(writer.map_err(ClusterError::Thread)?)))
@@ -182,24 +184,24 @@ fn load_state(
 fn log_security(address: SocketAddr, local: bool, sealed: bool, until: Option<u64>) {
     let until = until.filter(|until| *until > time::unix_ms());
     match (sealed, until) {
-        (true, None) => tracing::info!(target: LOG, %address, "gossip is sealed"),
+        (true, None) => tracing::info!(target: LOG, %address, "gossip is encrypted"),
         (true, Some(until)) => tracing::warn!(
             target: LOG,
             %address, until = %time::rfc3339(until),
-            "gossip is sealed, but plaintext of nodes without keys is accepted as well: until then \
-             anyone who can send to this address can join"
+            "gossip is encrypted, but plaintext is also accepted until the deadline: anyone \
+             who can reach this address can join"
         ),
         (false, _) if local => tracing::info!(
             target: LOG,
             %address,
-            "gossip is not authenticated, and only programs of this machine reach it"
+            "gossip is not authenticated, but only local processes can reach it"
         ),
         (false, _) => tracing::warn!(
             target: LOG,
             %address,
-            "gossip is not authenticated: anyone who can send to this address can join; \
-             `tidegate keys generate --file cluster.keys` makes the keys that seal it: copy the file to every \
-             node and name it in `cluster.keys_file`"
+            "gossip is not authenticated: anyone who can reach this address can join; run \
+             `tidegate keys generate --file cluster.keys`, copy the file to every node and \
+             set `cluster.keys_file`"
         ),
     }
 }

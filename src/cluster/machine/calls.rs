@@ -61,7 +61,7 @@ impl GossipMachine {
             let at = match at {
                 _ if number >= MOST_ASKED => Err(NoAnswer::NotAsked),
                 _ if self.calls.older.contains(&peer) => Err(NoAnswer::Older),
-                None => refused("its address for push/pull is not known yet"),
+                None => refused("its push/pull address is not known yet"),
                 Some(at) if !self.may_open_to(at) => {
                     refused("its address is public, and gossip is plaintext")
                 }

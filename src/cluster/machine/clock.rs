@@ -84,7 +84,7 @@ impl GossipMachine {
     pub(super) fn set_clock(&mut self, now: Instant, unix_ms: u64) {
         if unix_ms.abs_diff(self.unix_ms(now)) >= STEP_MS {
             let before = time::rfc3339(self.unix_ms(now));
-            tracing::info!(%before, now = %time::rfc3339(unix_ms), "the clock was set");
+            tracing::info!(%before, now = %time::rfc3339(unix_ms), "the system clock was changed");
             self.tickets.set_clock(unix_ms, self.setup.ticket_span, &self.deps.tickets.current());
             self.clock.set = true;
             self.clock.distrusted.clear();
@@ -107,7 +107,8 @@ impl GossipMachine {
         }
         tracing::warn!(
             started = %time::rfc3339(own.generation), now = %time::rfc3339(unix_ms),
-            "this node started by a wrong clock, for which no peer lets it in; it asks anew by the right one"
+            "peers reject this node because its clock was wrong at startup; rejoining with \
+             the corrected time"
         );
         self.fault = None;
         self.forget_generation();
@@ -132,7 +133,8 @@ impl GossipMachine {
             tracing::warn!(
                 node = name, address = %joiner.address,
                 started = %time::rfc3339(joiner.generation), now = %time::rfc3339(unix_ms),
-                "a node is not let in, for by its clock it started more than a day from now: set its clock, or ours"
+                "rejected a node whose start time is more than a day in the future; correct its \
+                 clock or this node's clock"
             );
         }
         self.distrust(now, joiner.actor);
@@ -152,8 +154,8 @@ impl GossipMachine {
             return;
         }
         let fault = format!(
-            "the clock: this node started at {}, and to the node `{}` it is {}; set the wrong clock, and this \
-             node joins",
+            "clock mismatch: this node started at {}, but the time on node `{}` is {}; \
+             correct the wrong clock and this node will join",
             time::rfc3339(own.generation),
             other.by,
             time::rfc3339(other.unix_ms),
@@ -169,7 +171,8 @@ impl GossipMachine {
                 tracing::warn!(
                     address = %other.address, started = %time::rfc3339(other.generation),
                     now = %time::rfc3339(self.unix_ms(now)),
-                    "a node is not let in, for by its clock it started more than a day from now: set its clock, or ours"
+                    "rejected a node whose start time is more than a day in the future; correct its \
+                     clock or this node's clock"
                 );
             }
             return;
@@ -181,8 +184,9 @@ impl GossipMachine {
     /// Why this node, which has no peers, and `other` do not form a cluster.
     fn wrong_clock(&self, now: Instant, other: Identity) -> String {
         format!(
-            "the clock: the node at {} started at {}, and here it is {}; set the wrong clock, and the nodes join; \
-             if it was set already, restart that node",
+            "clock mismatch: the node at {} started at {}, but the local time is {}; \
+             correct the wrong clock and the nodes will join; if it has already been \
+             corrected, restart that node",
             other.address,
             time::rfc3339(other.generation),
             time::rfc3339(self.unix_ms(now)),

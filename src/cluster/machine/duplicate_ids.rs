@@ -75,8 +75,9 @@ impl GossipMachine {
         let address = address.or_else(|| Some(self.roster.row(other)?.identity.address));
         let at = address.map(|address: SocketAddr| format!(" at {address}")).unwrap_or_default();
         Some(format!(
-            "another process{at} (boot {}) runs with the id of this node, {}: its `cluster.state_dir` is a copy of \
-             ours, or the same; stop one of the two and start it with an empty one",
+            "another process{at} (boot {}) is using this node's ID, {}: its \
+             `cluster.state_dir` is a copy of this node's, or the same directory; restart \
+             one of the two with an empty directory",
             other.boot, own.node
         ))
     }
@@ -164,7 +165,8 @@ impl GossipMachine {
             }
         } else if self.may_log(now, "clones", LOG_EVERY) {
             let (one, other) = (pair.one.boot, pair.other.boot);
-            tracing::error!(target: LOG, %node, %one, %other, "two processes run with one node id: a `cluster.state_dir` was copied; stop one of them and start it with an empty one");
+            tracing::error!(target: LOG, %node, %one, %other, "two processes share a node ID because a `cluster.state_dir` was copied; \
+                 restart one of them with an empty directory");
         }
     }
 

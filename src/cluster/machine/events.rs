@@ -33,7 +33,7 @@ impl GossipMachine {
             }
             // Most suspects are well.
             MemberState::Suspect => return,
-            MemberState::Failed => (EventKind::NodeFailed, "answers no more"),
+            MemberState::Failed => (EventKind::NodeFailed, "stopped responding"),
             MemberState::Left => (EventKind::NodeLeft, "has left the cluster"),
         };
         self.deps.events.tell(kind, name, format_args!("{name} ({}) {what}", identity.address));
@@ -46,7 +46,7 @@ impl GossipMachine {
         let news = self.roster.receive_leaving(actor);
         if let Some(row) = self.roster.row(actor).filter(|_| news) {
             let name = row.name();
-            let text = format!("{name} ({}) drains, leaves and ends", row.identity.address);
+            let text = format!("{name} ({}) is shutting down", row.identity.address);
             self.deps.events.tell(EventKind::NodeStopping, &name, text);
         }
         news
@@ -62,7 +62,7 @@ impl GossipMachine {
             if row.meta.is_none() && now.saturating_duration_since(*since) < NAMED_WITHIN {
                 return true;
             }
-            let what = if *back { "is back in the cluster" } else { "has joined the cluster" };
+            let what = if *back { "has rejoined the cluster" } else { "has joined the cluster" };
             let name = row.name();
             let text = format!("{name} ({}) {what}", identity.address);
             events.tell(EventKind::NodeJoined, &name, text);

@@ -137,7 +137,7 @@ impl GossipMachine {
         let lasts = now.saturating_duration_since(sender.since) >= PATIENCE;
         if lasts && self.isolation.since.is_none() && self.may_log(now, "unheard", RAREST) {
             tracing::warn!(
-                "this node drops all datagrams of a sender: {}",
+                "dropping all datagrams from a sender: {}",
                 self.explain_rejected(sender.from, sender.reason)
             );
         }
@@ -147,24 +147,25 @@ impl GossipMachine {
     pub(super) fn explain_rejected(&self, from: SocketAddr, reason: Reason) -> String {
         match reason {
             Reason::UnknownKey if self.sessions.is_none() => {
-                format!(
-                    "what comes from {from} is sealed, and this node has no `cluster.keys_file`"
-                )
+                format!("gossip from {from} is encrypted, but this node has no `cluster.keys_file`")
             }
             Reason::UnknownKey => format!(
-                "what comes from {from} is sealed by a key that is not in the `cluster.keys_file` of this node"
+                "gossip from {from} is encrypted with a key that is not in this node's \
+                 `cluster.keys_file`"
             ),
             Reason::Plaintext => format!(
-                "what comes from {from} is not sealed, and this node demands that: has it no `cluster.keys_file`?"
+                "gossip from {from} is not encrypted, but this node requires encryption; set \
+                 `cluster.keys_file` on the sender"
             ),
             Reason::BadLabel => {
                 format!(
-                    "what comes from {from} is of another `cluster.label` than `{}`",
+                    "gossip from {from} has a `cluster.label` other than `{}`",
                     self.setup.label
                 )
             }
             _ => format!(
-                "what comes from {from} does not open: its `cluster.keys_file` or its `cluster.label` is another"
+                "gossip from {from} cannot be decrypted: the sender's `cluster.keys_file` or \
+                 `cluster.label` differs"
             ),
         }
     }
@@ -180,13 +181,17 @@ impl GossipMachine {
         }
         let named: Vec<String> = seeds.iter().take(NAMED).map(ToString::to_string).collect();
         let others = if seeds.len() > NAMED { ", …" } else { "" };
-        let from =
-            if named.is_empty() { "those it knew".to_owned() } else { named.join(", ") + others };
+        let from = if named.is_empty() {
+            "previously known peers".to_owned()
+        } else {
+            named.join(", ") + others
+        };
         // Writing to a String cannot fail.
         let _ = write!(
             why,
-            "nothing comes from {from}: are they up, with the same `cluster.keys_file` and `cluster.label`, and \
-             does a firewall let UDP through to port {}?",
+            "no gossip received from {from}; check that the peers are running with the same \
+             `cluster.keys_file` and `cluster.label`, and that the firewall allows UDP to \
+             port {}",
             self.driver.identity().address.port()
         );
         why

@@ -54,7 +54,8 @@ impl GossipMachine {
             }
             if self.sessions.is_none() && !self.setup.public && is_public(address.ip()) {
                 if self.may_log(now, "public seed", LOG_EVERY) {
-                    tracing::error!(%address, "a peer has a public address and gossip is plaintext: not asked; seal it by `cluster.keys_file`, or write `cluster.insecure: true`");
+                    tracing::error!(%address, "skipping a peer with a public address because gossip is plaintext; set \
+                         `cluster.keys_file` to encrypt gossip, or set `cluster.insecure: true`");
                 }
                 continue;
             }
@@ -188,7 +189,8 @@ impl GossipMachine {
         if self.may_log(now, "rival", LOG_EVERY) {
             tracing::error!(
                 node = name, boot = %rival, %from, address = %self.setup.address,
-                "another node claims our address: give it a `cluster.advertise_addr` of its own"
+                "another node advertises this node's address; give it a unique \
+                 `cluster.advertise_addr`"
             );
         }
         if self.sessions.is_none() && !self.setup.public && is_public(from.ip()) {
@@ -205,7 +207,8 @@ impl GossipMachine {
             return;
         }
         let fault = format!(
-            "the address {} is held by the node `{}`: give this node a `cluster.advertise_addr` of its own",
+            "the address {} is in use by node `{}`; give this node a unique \
+             `cluster.advertise_addr`",
             self.setup.address, refused.holder
         );
         self.set_fault(now, fault, REFUSED_FOR);
@@ -214,7 +217,7 @@ impl GossipMachine {
     /// Records and logs why the cluster does not admit this node; it stands for a while.
     pub(super) fn set_fault(&mut self, now: Instant, fault: String, stands: Duration) {
         if self.may_log(now, "refused", LOG_EVERY) {
-            tracing::error!("not let into the cluster: {fault}");
+            tracing::error!("cannot join the cluster: {fault}");
         }
         self.fault = Some((now + stands, fault));
     }
@@ -235,7 +238,8 @@ impl GossipMachine {
         }
         self.claimed_until = Some(now + CLAIM_SHOWN);
         if self.may_log(now, "claim", LOG_EVERY) {
-            tracing::error!(boot = %rival, address = %own.address, "another boot held our address with a later generation: if this repeats, two nodes advertise it");
+            tracing::error!(boot = %rival, address = %own.address, "another process claimed this node's address with a later generation; if this \
+                 repeats, two nodes advertise the same address");
         }
         self.driver.change_identity(now, Identity { generation: claimed + 1, ..own });
         self.rejoin.contact_lost_now(now);

@@ -566,15 +566,20 @@ impl GossipMachine {
         match (before, diagnosis) {
             (before, diagnosis) if before == diagnosis => {}
             (_, SelfDiagnosis::Impaired) => {
-                tracing::warn!("most backends are down to this node alone: it stops voting");
+                tracing::warn!(
+                    "most backends are down only from this node; withholding its health votes"
+                );
             }
             (SelfDiagnosis::Impaired, _) => {
-                tracing::info!("peers agree with this node about its backends again");
+                tracing::info!("this node's health checks agree with its peers again");
             }
             (_, SelfDiagnosis::Doubtful) => {
-                tracing::info!("what this node checks is down to it alone: it checks everything");
+                tracing::info!(
+                    "the backends that this node checks are down only from this node; checking all \
+                     backends"
+                );
             }
-            (_, SelfDiagnosis::Sound) => tracing::debug!("this node trusts its checks again"),
+            (_, SelfDiagnosis::Sound) => tracing::debug!("sharing health checks with peers again"),
         }
     }
 }

@@ -45,18 +45,20 @@ impl GossipMachine {
         let node = &*join.meta.name;
         if local(joiner) {
             if self.may_log(now, "joiner on the loopback", LOG_EVERY) {
-                tracing::error!(node, %from, address = %joiner, "a node of another machine wants to join by a loopback address, which leads nobody there: set its `cluster.advertise_addr`");
+                tracing::error!(node, %from, address = %joiner, "a node on another host is joining with a loopback address, which peers cannot \
+                     reach; set its `cluster.advertise_addr`");
             }
             // Its answer to the challenge decides: a port of this machine may lead there after all.
             return Ok(());
         }
         let address = SocketAddr::new(ip, own.port());
         if self.setup.guessed && self.may_open_to(address) && self.take_address(now, address) {
-            tracing::info!(%address, node, %from, "peers find this node at the address by which the first of them came");
+            tracing::info!(%address, node, %from, "advertising the address on which the first peer reached this node");
             return Ok(());
         }
         if self.may_log(now, "own loopback", LOG_EVERY) {
-            tracing::error!(node, %from, address = %own, "a node of another machine wants to join, and this one tells its peers a loopback address: set `cluster.advertise_addr` here, to {address} as it seems");
+            tracing::error!(node, %from, address = %own, "a node on another host is joining, but this node advertises a loopback \
+                 address; set `cluster.advertise_addr` on this node, probably to {address}");
         }
         // Whoever wrote the address may have a way to it; where the ports are the same, it leads the joiner
         // to itself.
@@ -84,7 +86,8 @@ impl GossipMachine {
             return Ok(());
         }
         if untold {
-            tracing::error!(%node, %from, %address, "a member sends from another machine and tells a loopback address, which leads nobody there: set its `cluster.advertise_addr`");
+            tracing::error!(%node, %from, %address, "a member on another host advertises a loopback address, which peers cannot \
+                 reach; set its `cluster.advertise_addr`");
         }
         if itself { Err(Reason::Duplicate) } else { Ok(()) }
     }

@@ -187,7 +187,7 @@ impl GossipMachine {
         while let Some(stream) =
             self.push_pulls.streams.iter().find(late).map(|(stream, _)| *stream)
         {
-            self.give_up(now, stream, "it took too long");
+            self.give_up(now, stream, "timed out");
         }
         if now < self.push_pulls.due {
             return;
@@ -245,7 +245,7 @@ impl GossipMachine {
             let oldest = self.push_pulls.incoming(false).min_by_key(|(_, session)| session.ends);
             if let Some(oldest) = oldest.map(|(stream, _)| stream) {
                 self.traffic.drop(Reason::RateLimited);
-                self.give_up(now, oldest, "too many callers");
+                self.give_up(now, oldest, "too many incoming connections");
             }
         }
         // A placeholder: the hello that answers depends on the caller's.
@@ -518,7 +518,7 @@ impl GossipMachine {
                 let same =
                     |digest: StateDigest| self.deps.overrides.digest().matches(digest.overrides);
                 self.override_sync.compared |= state.digest.is_some_and(same);
-                tracing::debug!(target: LOG, at = %state.address, "push/pull done");
+                tracing::debug!(target: LOG, at = %state.address, "push/pull completed");
             }
         }
         self.confirm_gone(now, &state);
@@ -546,7 +546,7 @@ impl GossipMachine {
         match stream {
             StreamId::In(_) => {
                 self.push_pulls.counted.unanswered += 1;
-                tracing::debug!(target: LOG, from = %state.address, why, "a push/pull of a peer failed");
+                tracing::debug!(target: LOG, from = %state.address, why, "incoming push/pull failed");
             }
             StreamId::Out(_) => {
                 self.push_pulls.counted.failed += 1;
@@ -557,7 +557,7 @@ impl GossipMachine {
                     tracing::warn!(
                         target: LOG,
                         at = %state.address, why,
-                        "push/pull with peers fails: TCP to their `cluster.sync_addr` must pass"
+                        "push/pull keeps failing; allow TCP connections to each peer's `cluster.sync_addr`"
                     );
                 }
             }

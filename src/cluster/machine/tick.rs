@@ -20,7 +20,7 @@ const LOG: &str = "tidegate::cluster::machine::upkeep";
 const PULL_AGAIN: Duration = Duration::from_millis(500);
 /// Most nodes that are asked for their names at once.
 const PULLED_AT_ONCE: usize = 20;
-/// Peers that get a join when the cluster took this node for dead.
+/// Peers that get a join when the cluster declared this node dead.
 const JOINS_TO_REJOIN: usize = 3;
 /// Least time between two log lines about a name that two nodes have.
 const LOG_EVERY: Duration = Duration::from_secs(3600);
@@ -35,7 +35,7 @@ impl GossipMachine {
             self.refresh_roster(now);
         }
         if self.driver.take_rejoined() {
-            tracing::warn!(target: LOG, "the cluster took this node for dead; rejoining");
+            tracing::warn!(target: LOG, "the cluster declared this node dead; rejoining");
             self.rejoin.contact_lost_now(now);
             self.push_pulls.hurry(now);
             // Peers may know a higher generation than this node has: their challenge names it.

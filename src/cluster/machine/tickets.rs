@@ -86,7 +86,7 @@ impl GossipMachine {
         };
         let due = self.tickets.rotation.advance(unix_ms, rank).filter(|_| !self.left);
         if let Some(secret) = due.and_then(|epoch| tickets::generate(&self.deps.random, epoch)) {
-            tracing::debug!(?secret, "a new secret for session tickets");
+            tracing::debug!(?secret, "generated a session ticket secret");
             self.tickets.rotation.merge(unix_ms, secret.clone());
             self.tickets.rotation.advance(unix_ms, |_| MakerRank::Behind(u32::MAX));
             self.tickets.unsent.push((secret, TIMES));

@@ -57,10 +57,10 @@ pub enum CodecError {
     #[error(transparent)]
     Undecodable(#[from] Undecodable),
     /// A generation more than a day ahead.
-    #[error("a generation from the far future")]
+    #[error("generation is too far in the future")]
     Future,
     /// No room in the datagram; foca then sends it with the next one.
-    #[error("no room left")]
+    #[error("buffer is full")]
     NoRoom,
 }
 

@@ -303,7 +303,7 @@ impl Driver {
         });
         self.effects.now = Some(now);
         if let Err(error) = self.foca.apply_many(wanted.into_iter(), false, &mut self.effects) {
-            tracing::debug!(target: LOG, %error, "cannot take over a view");
+            tracing::debug!(target: LOG, %error, "cannot merge a peer's member list");
         }
         self.effects.changed = true;
         self.apply_effects(now);
@@ -371,7 +371,7 @@ impl Driver {
                 }
             }
             if let Err(error) = self.foca.handle_timer(due.timer, &mut self.effects) {
-                tracing::debug!(target: LOG, %error, "a membership timer failed");
+                tracing::debug!(target: LOG, %error, "membership timer failed");
             }
             self.apply_effects(now);
         }
@@ -403,14 +403,14 @@ impl Driver {
     pub fn announce_to(&mut self, now: Instant, peer: Identity) {
         self.effects.now = Some(now);
         if let Err(error) = self.foca.announce(peer, &mut self.effects) {
-            tracing::debug!(target: LOG, %error, "cannot announce");
+            tracing::debug!(target: LOG, %error, "cannot announce this node to a peer");
         }
     }
 
     /// Broadcasts `item` to all members.
     pub fn broadcast(&mut self, item: &[u8]) {
         if let Err(error) = self.foca.add_broadcast(item) {
-            tracing::debug!(target: LOG, %error, "an item cannot be spread");
+            tracing::debug!(target: LOG, %error, "cannot queue a broadcast");
         }
     }
 
@@ -418,7 +418,7 @@ impl Driver {
     pub fn gossip(&mut self, now: Instant) {
         self.effects.now = Some(now);
         if let Err(error) = self.foca.gossip(&mut self.effects) {
-            tracing::debug!(target: LOG, %error, "cannot gossip");
+            tracing::debug!(target: LOG, %error, "cannot send membership gossip");
         }
     }
 
@@ -426,7 +426,7 @@ impl Driver {
     pub fn leave(&mut self, now: Instant) {
         self.effects.now = Some(now);
         if let Err(error) = self.foca.leave_cluster(&mut self.effects) {
-            tracing::debug!(target: LOG, %error, "cannot leave");
+            tracing::debug!(target: LOG, %error, "cannot leave the cluster");
         }
         self.effects.changed = true;
         self.left = true;
@@ -437,7 +437,7 @@ impl Driver {
         self.effects.now = Some(now);
         self.observed.lock().own = (identity.actor, identity.address);
         if let Err(error) = self.foca.change_identity(identity, &mut self.effects) {
-            tracing::debug!(target: LOG, %error, "cannot change the identity");
+            tracing::debug!(target: LOG, %error, "cannot change this node's identity");
         }
         self.apply_effects(now);
     }
@@ -472,7 +472,7 @@ impl Driver {
     fn apply_effects(&mut self, now: Instant) {
         // Under a new identity foca is at rest until something is applied, and sends no probes.
         if let Err(error) = self.foca.apply_many(std::iter::empty(), false, &mut self.effects) {
-            tracing::debug!(target: LOG, %error, "cannot go on");
+            tracing::debug!(target: LOG, %error, "cannot resume probing");
         }
         for failed in std::mem::take(&mut self.effects.failed_probes) {
             self.health.probe_failed(now, failed.actor);

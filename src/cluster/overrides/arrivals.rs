@@ -34,14 +34,14 @@ impl Arrivals {
             return;
         }
         // Rows with names that cannot be shown are not taken.
-        self.told.push(format!("{}, ordered at {by}", describe(key, after, now)));
+        self.told.push(format!("{}, issued on {by}", describe(key, after, now)));
     }
 
     /// Logs them; not under a lock.
     pub(super) fn log(self) {
         self.told.iter().for_each(|text| tracing::info!("override: {text}"));
         if self.more > 0 {
-            tracing::info!("override: {} more arrived at the same time", self.more);
+            tracing::info!("override: {} more changes in the same batch", self.more);
         }
     }
 }
@@ -53,16 +53,18 @@ fn describe(key: &OverrideKey, after: Option<&Override>, now: Instant) -> String
         (OverrideKey::Client(client), OverrideValue::Ban { cut }) => {
             let left = left.map(|left| Duration::from_secs_f64(left.as_secs_f64().round()));
             let left = left.map(|left| format!(" for {}", humantime::format_duration(left)));
-            let cut = if cut { ", live connections are cut" } else { "" };
+            let cut = if cut { ", open connections are closed" } else { "" };
             format!("{} is banned{}{cut}", format_client(*client), left.unwrap_or_default())
         }
         (OverrideKey::Client(client), _) => {
             format!("{} is no longer banned", format_client(*client))
         }
         (OverrideKey::Drain(at), OverrideValue::Drain { .. }) => {
-            format!("{} takes no new connections in {}", at.backend, at.rule)
+            format!("{} is drained in {}", at.backend, at.rule)
         }
-        (OverrideKey::Drain(at), _) => format!("{} is taken in again in {}", at.backend, at.rule),
+        (OverrideKey::Drain(at), _) => {
+            format!("{} is no longer drained in {}", at.backend, at.rule)
+        }
         (OverrideKey::Backend(at), OverrideValue::Remove { .. }) => {
             format!("{} is no longer a backend of {}", at.backend, at.rule)
         }
@@ -73,7 +75,7 @@ fn describe(key: &OverrideKey, after: Option<&Override>, now: Instant) -> String
             format!("{} is a backend of {} with weight {weight}", at.backend, at.rule)
         }
         (OverrideKey::Backend(at), _) => {
-            format!("{} is in {} as the file has it", at.backend, at.rule)
+            format!("{} in {} is reset to its configured state", at.backend, at.rule)
         }
     }
 }
@@ -117,12 +119,12 @@ mod tests {
             (backend, OverrideValue::Remove { fingerprint: 7 }, None),
         ]);
         let expected = [
-            "203.0.113.0/24 is banned for 10m, live connections are cut, ordered at n2",
-            "203.0.113.0/24 is no longer banned, ordered at n2",
-            "10.0.0.1:80 takes no new connections in web, ordered at n2",
-            "10.0.0.1:80 is taken in again in web, ordered at n2",
-            "10.0.0.1:80 is a backend of web with weight 3, ordered at n2",
-            "10.0.0.1:80 is no longer a backend of web, ordered at n2",
+            "203.0.113.0/24 is banned for 10m, open connections are closed, issued on n2",
+            "203.0.113.0/24 is no longer banned, issued on n2",
+            "10.0.0.1:80 is drained in web, issued on n2",
+            "10.0.0.1:80 is no longer drained in web, issued on n2",
+            "10.0.0.1:80 is a backend of web with weight 3, issued on n2",
+            "10.0.0.1:80 is no longer a backend of web, issued on n2",
         ];
         assert_eq!(told, expected);
     }

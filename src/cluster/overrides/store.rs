@@ -26,7 +26,7 @@ const AT_ONCE: usize = 16;
 
 /// There is no room for one more override of the kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0} overrides of this kind are the most there can be")]
+#[error("the limit of {0} overrides of this kind has been reached")]
 pub struct StoreFull(pub usize);
 
 /// The overrides of a node.

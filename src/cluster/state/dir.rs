@@ -102,7 +102,7 @@ impl StateDir {
     /// Another process holds it.
     pub fn open(path: &Path) -> Result<StateDir, DirError> {
         if let Err(error) = DirBuilder::new().recursive(true).mode(0o700).create(path) {
-            tracing::error!(path = %path.display(), %error, "cannot make `cluster.state_dir`");
+            tracing::error!(path = %path.display(), %error, "cannot create `cluster.state_dir`");
         }
         let lock = options().open(path.join(LOCK)).and_then(|file| match file.try_lock() {
             Ok(()) => Ok(Some(file)),
@@ -149,12 +149,12 @@ impl StateDir {
         let file = self.path.join(FILE);
         let aside = self.path.join(format!("{FILE}.damaged-{}", time::unix_ms()));
         let kept = match fs::rename(&file, &aside) {
-            Ok(()) => format!("it is set aside as {}", aside.display()),
-            Err(error) => format!("it cannot be set aside either: {error}"),
+            Ok(()) => format!("the file was moved to {}", aside.display()),
+            Err(error) => format!("the file cannot be moved aside: {error}"),
         };
         tracing::error!(
-            "the node's state {} cannot be used: {why}; {kept}. This node begins without it: under a new \
-             node id, with what its seeds and the clock tell it",
+            "cannot load the state file {}: {why}; {kept}; starting with a new node ID and \
+             empty state",
             file.display()
         );
     }
@@ -217,12 +217,12 @@ impl SavedState {
             serde_json::from_slice(text).map_err(|error| error.to_string())?;
         if version != VERSION {
             return Err(format!(
-                "it has version {version} and this program reads version {VERSION}"
+                "it has format version {version}, but this binary reads version {VERSION}"
             ));
         }
         let content: StateFile = serde_json::from_slice(text).map_err(|error| error.to_string())?;
         let node = u64::from_str_radix(&content.node_id, 16).ok().filter(|node| *node != 0);
-        let node = node.ok_or_else(|| format!("`{}` is not a node id", content.node_id))?;
+        let node = node.ok_or_else(|| format!("`{}` is not a node ID", content.node_id))?;
         let peers = content.peers.iter().map(|peer| (peer.address, peer.seen_ms)).collect();
         let mut state = State { generation: content.generation, peers, gone: content.gone };
         let now = time::unix_ms();
@@ -257,7 +257,8 @@ impl SavedOverrides {
             if all > 0 {
                 tracing::warn!(
                     overrides = all,
-                    "the saved overrides are older than a week, and may have been lifted since: forgotten"
+                    "discarding saved overrides: they are more than a week old and may have been \
+                     removed since"
                 );
             }
             return Vec::new();

@@ -127,7 +127,7 @@ impl Drop for StateWriter {
         if waited.timed_out() {
             tracing::warn!(
                 target: LOG,
-                "the disk under `cluster.state_dir` does not answer; not waiting for it"
+                "timed out writing to `cluster.state_dir`; shutting down without waiting"
             );
         } else if let Some(thread) = self.thread.take() {
             let _ = thread.join();
@@ -155,7 +155,7 @@ fn run(shared: &Shared, write: impl Fn(&State) -> io::Result<()>) {
             Ok(()) => {
                 shared.status.written.fetch_add(1, Relaxed);
                 if shared.status.fault.lock().take().is_some() {
-                    tracing::info!(target: LOG, "the node's state is written again");
+                    tracing::info!(target: LOG, "writes to `cluster.state_dir` recovered");
                 }
                 retry = FIRST_RETRY;
                 BETWEEN
@@ -164,7 +164,7 @@ fn run(shared: &Shared, write: impl Fn(&State) -> io::Result<()>) {
                 shared.status.errors.fetch_add(1, Relaxed);
                 let before = shared.status.fault.lock().replace(error.to_string());
                 if before.is_none() {
-                    tracing::error!(target: LOG, %error, "cannot write the node's state to `cluster.state_dir`; the node runs on and tries again");
+                    tracing::error!(target: LOG, %error, "cannot write to `cluster.state_dir`; the node keeps running and will retry");
                 }
                 shared.pending.lock().newest.get_or_insert_with(|| state.clone());
                 let pause = retry;

@@ -102,30 +102,33 @@ pub enum RingError {
         what: &'static str,
     },
     /// Nothing to seal with.
-    #[error("there is no key; `tidegate keys generate` makes a file that has one")]
+    #[error("the file has no key; create a key file with `tidegate keys generate`")]
     NoKey,
     /// The file has no salt.
-    #[error("there is no salt; `tidegate keys generate` makes a file that has one")]
+    #[error("the file has no salt; create a key file with `tidegate keys generate`")]
     NoSalt,
     /// Two keys of one name.
-    #[error("there are two keys {0}; remove one")]
+    #[error("key {0} appears twice; remove one of them")]
     Twice(KeyId),
     /// As many keys as there may be.
-    #[error("there are {MOST_KEYS} keys already; remove those that are no longer used")]
+    #[error("a key file can hold at most {MOST_KEYS} keys; remove unused keys")]
     Full,
     /// No key of that name.
-    #[error("there is no key {0}; `tidegate keys list` shows those that are there")]
+    #[error("there is no key {0}; run `tidegate keys list` to see the installed keys")]
     Unknown(KeyId),
     /// The key that seals cannot go.
-    #[error("key {0} is the one that seals; use another one first, on every node")]
+    #[error(
+        "key {0} is the primary encryption key; first run `tidegate keys use` with \
+         another key on every node"
+    )]
     Seals(KeyId),
     /// Another cluster's ring.
-    #[error("its salt differs: it is the key ring of another cluster")]
+    #[error("the salt differs, so these keys belong to another cluster")]
     OtherSalt,
 }
 
-const LINES: &str = "a line is `salt` and 32 hexadecimal digits, `key`, a number from 1 to 255 and 64 \
-                     hexadecimal digits, or begins with `#`";
+const LINES: &str = "expected `salt` followed by 32 hex digits, `key` followed by an ID from 1 to \
+     255 and 64 hex digits, or a `#` comment";
 
 impl Keyring {
     /// A ring of one key.
@@ -249,19 +252,19 @@ impl Keyring {
             match words.as_slice() {
                 [] => {}
                 [first, ..] if first.starts_with('#') => {}
-                ["salt", _] if salt.is_some() => return Err(wrong("a second salt")),
+                ["salt", _] if salt.is_some() => return Err(wrong("duplicate salt")),
                 ["salt", digits] => {
-                    salt = Some(bytes(digits).ok_or(wrong("this is not a salt"))?);
+                    salt = Some(bytes(digits).ok_or(wrong("invalid salt"))?);
                 }
                 ["key", id, digits] => {
-                    let id = id.parse().map_err(|_| wrong("this is not the number of a key"))?;
-                    let secret = bytes(digits).ok_or(wrong("this is not a key"))?;
+                    let id = id.parse().map_err(|_| wrong("invalid key ID"))?;
+                    let secret = bytes(digits).ok_or(wrong("malformed key"))?;
                     if ring.iter().any(|key| key.id == id) {
                         return Err(RingError::Twice(id));
                     }
                     ring.push(Key { id, secret });
                 }
-                _ => return Err(wrong("this is neither a salt nor a key")),
+                _ => return Err(wrong("unrecognized line")),
             }
         }
         if ring.is_empty() {
@@ -368,11 +371,11 @@ mod tests {
         assert!(error("").contains("no key"));
         assert!(error(&good.replace("salt", "# salt")).contains("no salt"));
         assert!(error(&format!("{good}what is this")).starts_with("line 5: "));
-        assert!(error(&format!("{good}key 0 00")).starts_with("line 5: this is not the number"));
-        assert!(error(&format!("{good}key 2 00")).starts_with("line 5: this is not a key"));
+        assert!(error(&format!("{good}key 0 00")).starts_with("line 5: invalid key ID"));
+        assert!(error(&format!("{good}key 2 00")).starts_with("line 5: malformed key"));
         assert!(error(&format!("{good}key 2 é{}", "0".repeat(62))).contains("line 5"));
-        assert!(error(&format!("{good}salt 00")).contains("second salt"));
-        assert!(error(&good.replace("salt 07", "salt 7")).contains("not a salt"));
+        assert!(error(&format!("{good}salt 00")).contains("duplicate salt"));
+        assert!(error(&good.replace("salt 07", "salt 7")).contains("invalid salt"));
         let key = good.lines().last().unwrap();
         assert_eq!(error(&format!("{good}{key}")), RingError::Twice(id(1)).to_string());
     }

@@ -164,7 +164,7 @@ async fn accept(listener: TcpListener, accepted: Sender<(TcpStream, SocketAddr)>
                 sleep(BETWEEN).await;
             }
             Err(error) => {
-                tracing::debug!(target: LOG, %error, "a call for push/pull was not accepted");
+                tracing::debug!(target: LOG, %error, "cannot accept a push/pull connection");
                 sleep(PAUSE).await;
             }
         }
@@ -195,7 +195,7 @@ async fn carry(
                 Some(bytes) => match timeout(DEADLINE, socket.write_all(&bytes)).await {
                     Ok(Ok(())) => {}
                     Ok(Err(error)) => break error.to_string(),
-                    Err(_) => break "the other end does not read".to_owned(),
+                    Err(_) => break "write timed out".to_owned(),
                 },
                 None => {
                     // Closing with unread bytes would reset what was just sent.

@@ -16,7 +16,7 @@ const MOST: usize = 16 << 10;
 
 /// The bytes are not a value of the wanted type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("bytes that are not what they claim to be")]
+#[error("malformed message")]
 pub struct Undecodable;
 
 /// Appends `value` to `out`.

@@ -254,7 +254,7 @@ fn keys_allow_public_addresses_and_are_checked_where_they_are_named() {
     );
     let path = dir.path().join("k");
     std::fs::write(&path, "key 1 00").unwrap();
-    assert!(reported(with).contains("line 1: this is not a key"), "{}", reported(with));
+    assert!(reported(with).contains("line 1: malformed key"), "{}", reported(with));
 
     let good = format!("salt {}\nkey 1 {}\n", "7".repeat(32), "5".repeat(64));
     std::fs::write(&path, good).unwrap();

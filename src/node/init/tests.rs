@@ -114,7 +114,7 @@ fn a_refusal_says_why_and_leaves_nothing() {
     let unnamed = InitOptions { node_name: Some(String::new()), ..cluster };
     for (options, why) in [
         (public, "203.0.113.7 is a public address"),
-        (missing, "write the path of a file of `tidegate keys generate`"),
+        (missing, "specify a file created by `tidegate keys generate`"),
         (taken, "9900"),
         (unnamed, "cluster.node_name"),
     ] {

@@ -16,19 +16,20 @@ const LONGEST: u64 = 64 << 10;
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
     /// Cannot be read.
-    #[error("the keys {path} cannot be read: {error}", path = .0.display(), error = .1)]
+    #[error("key file {path} cannot be read: {error}", path = .0.display(), error = .1)]
     Read(PathBuf, io::Error),
     /// Cannot be written.
-    #[error("the keys {path} cannot be written: {error}", path = .0.display(), error = .1)]
+    #[error("key file {path} cannot be written: {error}", path = .0.display(), error = .1)]
     Write(PathBuf, io::Error),
     /// It is there already.
     #[error(
-        "{path} is there already and is not overwritten: `tidegate keys install` adds a key to it",
+        "{path} already exists and was not overwritten; use `tidegate keys install` to \
+         add a key to it",
         path = .0.display()
     )]
     Exists(PathBuf),
     /// Is no ring.
-    #[error("the keys {path}: {error}", path = .0.display(), error = .1)]
+    #[error("key file {path}: {error}", path = .0.display(), error = .1)]
     Ring(PathBuf, RingError),
 }
 
@@ -37,9 +38,9 @@ impl FileError {
     pub fn remedy(&self) -> String {
         match self {
             FileError::Read(path, error) if error.kind() == io::ErrorKind::PermissionDenied => {
-                format!("let whoever runs the node own it: chown USER {}", path.display())
+                format!("make the user that runs tidegate its owner: chown USER {}", path.display())
             }
-            _ => "write the path of a file of `tidegate keys generate`, the same on every node"
+            _ => "specify a file created by `tidegate keys generate`, identical on every node"
                 .to_owned(),
         }
     }
