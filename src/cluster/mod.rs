@@ -16,16 +16,20 @@
 
 mod advertise;
 mod agent;
-pub mod backends;
+pub mod bandwidth;
 pub mod calls;
+pub mod circuits;
 mod deps;
 pub mod handle;
 mod interfaces;
+mod io;
 pub mod limits;
+pub mod loads;
 pub mod machine;
 pub mod membership;
 pub mod metrics;
 pub mod overrides;
+pub mod ownership;
 pub mod permits;
 pub mod plan;
 pub mod profile;
@@ -34,6 +38,7 @@ pub mod state;
 mod status;
 pub mod tickets;
 pub mod transport;
+pub mod verdicts;
 pub mod wire;
 
 pub use agent::RECEIVE_BUFFER;

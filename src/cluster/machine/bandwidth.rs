@@ -6,8 +6,8 @@ use std::time::Instant;
 
 use super::GossipMachine;
 use crate::base::Actor;
+use crate::cluster::bandwidth::max_min::{EVERY, MaxMinShares};
 use crate::cluster::limits::owners::KeyOwners;
-use crate::cluster::permits::max_min::{EVERY, MaxMinShares};
 use crate::cluster::wire::permits::{BandwidthReport, BandwidthShares, cap_key};
 use crate::cluster::wire::records::Record;
 use crate::traffic::{BandwidthDemand, CapKey};

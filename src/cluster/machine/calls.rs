@@ -14,10 +14,10 @@ use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::time::Instant;
 
-use super::asking::{Asking, CallId};
 use super::push_pull::StreamState;
 use super::{GossipMachine, Output};
 use crate::base::{Actor, NodeId, NodeName};
+use crate::cluster::calls::pending::{Asking, CallId};
 use crate::cluster::calls::{ANSWER_TIMEOUT, MOST_ANSWER, MOST_ASKED, NoAnswer, PeerAnswer};
 use crate::cluster::transport::budget::Priority;
 use crate::cluster::transport::public_ip::is_public;

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use super::GossipMachine;
 use crate::base::Actor;
-use crate::cluster::backends::circuits::{CircuitReceiver, CircuitSender};
+use crate::cluster::circuits::exchange::{CircuitReceiver, CircuitSender};
 use crate::cluster::transport::budget::Priority;
 use crate::cluster::wire::Kind;
 use crate::cluster::wire::records::{CircuitRows, Record};

@@ -7,7 +7,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::GossipMachine;
 use crate::base::Actor;
-use crate::cluster::backends::loads::{LoadReceiver, LoadSender, READ_EVERY};
+use crate::cluster::loads::exchange::{LoadReceiver, LoadSender, READ_EVERY};
 use crate::cluster::transport::budget::Priority;
 use crate::cluster::wire::Kind;
 use crate::cluster::wire::records::LoadRows;

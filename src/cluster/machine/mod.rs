@@ -2,7 +2,6 @@
 //! input carries the time of its arrival; outputs are polled. A thousand machines run in one test.
 
 mod absent;
-mod asking;
 mod bandwidth;
 mod calls;
 mod challenge;
@@ -11,12 +10,10 @@ mod clock;
 mod duplicate_ids;
 mod events;
 mod gone;
-mod io;
 mod isolation;
 mod join;
 mod loads;
 mod member_sync;
-mod outbox;
 mod overrides;
 mod own_address;
 mod permits;
@@ -34,7 +31,6 @@ use std::time::{Duration, Instant};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::backends::verdicts::{SelfDiagnosis, VerdictReceiver, VerdictSender, diagnose};
 use super::limits::requests::{PendingRequests, RequestId};
 use super::limits::sync::LimitSync;
 use super::membership::driver::Driver;
@@ -47,6 +43,7 @@ use super::transport::budget::{Priority, ReceiveBudget, SendBudget};
 use super::transport::peer_sessions::PeerSessions;
 use super::transport::pending_sends::PendingSends;
 use super::transport::public_ip::is_public;
+use super::verdicts::exchange::{SelfDiagnosis, VerdictReceiver, VerdictSender, diagnose};
 use super::wire::records::{Leaving, Meta, Record};
 use super::wire::{Kind, PlainCodec};
 use crate::base::{Actor, NodeId};
@@ -57,9 +54,9 @@ use crate::traffic::ClusterSize;
 /// gossip.
 const TRY_SEALED: Duration = Duration::from_secs(1);
 
+pub use super::calls::pending::CallId;
+pub use super::io::{Input, MachineDeps, Output, Setup, StreamEvent, WayTo};
 pub use absent::AbsentPeer;
-pub use asking::CallId;
-pub use io::{Input, MachineDeps, Output, Setup, StreamEvent, WayTo};
 
 /// One node's part of the cluster.
 pub struct GossipMachine {

@@ -5,19 +5,19 @@ use std::collections::{HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use super::GossipMachine;
-use super::outbox::Outbox;
 use crate::base::Actor;
-use crate::cluster::backends::verdicts::READ_EVERY;
 use crate::cluster::limits::owners::{KeyOwners, Owners};
 use crate::cluster::limits::requests::RequestId;
 use crate::cluster::membership::identity::Identity;
 use crate::cluster::membership::roster::MemberState;
 use crate::cluster::metrics::PermitMetrics;
+use crate::cluster::ownership::batch::Outbox;
+use crate::cluster::ownership::unresponsive::{LONG, Unresponsive};
 use crate::cluster::permits::borrower::Borrower;
 use crate::cluster::permits::lender::{Lender, Part};
-use crate::cluster::permits::unresponsive::{LONG, Unresponsive};
 use crate::cluster::permits::{Grant, HOLD, HolderReport, SETTLE};
 use crate::cluster::transport::budget::Priority;
+use crate::cluster::verdicts::exchange::READ_EVERY;
 use crate::cluster::wire::Kind;
 use crate::cluster::wire::permits::{
     PermitPing, PermitRecords, PullPermitRecords, ROWS_IN_PART, cap_key,

@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use rand::seq::IndexedRandom;
 use rand::{Rng, RngExt};
 
-use super::asking::Asking;
 use super::member_sync::sum_of;
 use super::{GossipMachine, Output, StreamEvent};
 use crate::base::{Actor, NodeId};
+use crate::cluster::calls::pending::Asking;
 use crate::cluster::calls::{ANSWER_TIMEOUT, NoAnswer};
 use crate::cluster::membership::identity::Identity;
 use crate::cluster::metrics::PushPullMetrics;

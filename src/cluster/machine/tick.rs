@@ -6,10 +6,10 @@ use rand::seq::IteratorRandom;
 
 use super::{GossipMachine, MachineDeps, Output, cluster_size};
 use crate::base::Actor;
-use crate::cluster::backends::verdicts::READ_EVERY;
 use crate::cluster::membership::identity::Identity;
 use crate::cluster::membership::roster::{Event, MemberState};
 use crate::cluster::transport::budget::Priority;
+use crate::cluster::verdicts::exchange::READ_EVERY;
 use crate::cluster::wire::Kind;
 use crate::cluster::wire::records::Record;
 

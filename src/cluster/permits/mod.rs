@@ -23,8 +23,6 @@
 
 pub mod borrower;
 pub mod lender;
-pub mod max_min;
-pub mod unresponsive;
 
 use std::time::Duration;
 

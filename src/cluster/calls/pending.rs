@@ -11,17 +11,17 @@ pub struct CallId(pub u64);
 
 /// One peer that is asked, as its stream keeps it.
 #[derive(Debug)]
-pub(super) struct Asking {
-    pub(super) call: CallId,
-    pub(super) node: NodeName,
-    pub(super) question: Vec<u8>,
+pub(in crate::cluster) struct Asking {
+    pub(in crate::cluster) call: CallId,
+    pub(in crate::cluster) node: NodeName,
+    pub(in crate::cluster) question: Vec<u8>,
     /// What came of the answer: nothing from a node without calls.
-    pub(super) answer: Option<Result<Vec<u8>, NoAnswer>>,
+    pub(in crate::cluster) answer: Option<Result<Vec<u8>, NoAnswer>>,
 }
 
 impl Asking {
     /// Takes in a piece of the answer.
-    pub(super) fn receive(&mut self, part: AnswerPart) -> Result<(), Reason> {
+    pub(in crate::cluster) fn receive(&mut self, part: AnswerPart) -> Result<(), Reason> {
         if part.refusal != 0 {
             self.answer = Some(Err(NoAnswer::of_number(part.refusal)));
             return Ok(());
@@ -35,7 +35,7 @@ impl Asking {
         Ok(())
     }
 
-    pub(super) fn answered(&self) -> bool {
+    pub(in crate::cluster) fn answered(&self) -> bool {
         self.answer.is_some()
     }
 }

@@ -6,6 +6,8 @@
 //!                     ◀───── PeerAnswer, of each peer ◀═════════════════════ PeerQuestion::answer
 //! ```
 
+pub(super) mod pending;
+
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};

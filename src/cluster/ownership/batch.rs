@@ -15,11 +15,11 @@ use crate::traffic::{BandwidthDemand, CapKey};
 
 /// Messages that wait for the next round, by recipient.
 #[derive(Default)]
-pub(super) struct Outbox(BTreeMap<Actor, Messages>);
+pub(in crate::cluster) struct Outbox(BTreeMap<Actor, Messages>);
 
 /// Messages for one peer.
 #[derive(Default)]
-pub(super) struct Messages {
+pub(in crate::cluster) struct Messages {
     reports: Vec<(CapKey, HolderReport)>,
     grants: Vec<(CapKey, Grant)>,
     demands: Vec<BandwidthDemand>,
@@ -27,31 +27,31 @@ pub(super) struct Messages {
 }
 
 impl Outbox {
-    pub(super) fn push_report(&mut self, to: Actor, key: CapKey, report: HolderReport) {
+    pub(in crate::cluster) fn push_report(&mut self, to: Actor, key: CapKey, report: HolderReport) {
         self.0.entry(to).or_default().reports.push((key, report));
     }
 
-    pub(super) fn push_grant(&mut self, to: Actor, key: CapKey, grant: Grant) {
+    pub(in crate::cluster) fn push_grant(&mut self, to: Actor, key: CapKey, grant: Grant) {
         self.0.entry(to).or_default().grants.push((key, grant));
     }
 
-    pub(super) fn push_demand(&mut self, to: Actor, demand: BandwidthDemand) {
+    pub(in crate::cluster) fn push_demand(&mut self, to: Actor, demand: BandwidthDemand) {
         self.0.entry(to).or_default().demands.push(demand);
     }
 
-    pub(super) fn push_record(&mut self, to: Actor, record: Record) {
+    pub(in crate::cluster) fn push_record(&mut self, to: Actor, record: Record) {
         self.0.entry(to).or_default().records.push(record);
     }
 
     /// Empties the outbox.
-    pub(super) fn take(&mut self) -> impl Iterator<Item = (Actor, Messages)> + use<> {
+    pub(in crate::cluster) fn take(&mut self) -> impl Iterator<Item = (Actor, Messages)> + use<> {
         std::mem::take(&mut self.0).into_iter()
     }
 }
 
 impl Messages {
     /// The messages in as few payloads as hold them.
-    pub(super) fn payloads(self) -> Vec<Vec<u8>> {
+    pub(in crate::cluster) fn payloads(self) -> Vec<Vec<u8>> {
         let mut packer = Packer::default();
         let mut reports: BTreeMap<u64, Vec<PermitReportRow>> = BTreeMap::new();
         for (key, report) in &self.reports {

@@ -4,11 +4,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::asking::CallId;
 use crate::balance::LoadTable;
 use crate::base::events::EventSink;
 use crate::base::{Actor, NodeId, NodeName};
 use crate::cluster::calls::PeerAnswer;
+use crate::cluster::calls::pending::CallId;
 use crate::cluster::limits::requests::RequestId;
 use crate::cluster::limits::sync::INTERVAL;
 use crate::cluster::overrides::Overrides;
@@ -261,9 +261,9 @@ pub enum Output {
     },
     /// Resolve the seeds again; the reply is [`Input::Seeds`].
     Resolve,
-    /// [`super::GossipMachine::members`] changed.
+    /// [`super::machine::GossipMachine::members`] changed.
     Members,
-    /// [`super::GossipMachine::votes`] changed.
+    /// [`super::machine::GossipMachine::votes`] changed.
     Votes,
     /// The reply to a worker's request.
     Reply {
@@ -286,6 +286,6 @@ pub enum Output {
         /// Of each peer that was asked, by name.
         answers: Vec<PeerAnswer>,
     },
-    /// [`super::GossipMachine::state`] changed in a way that should outlive this process.
+    /// [`super::machine::GossipMachine::state`] changed in a way that should outlive this process.
     Persist,
 }

@@ -1,0 +1,3 @@
+//! Cluster-wide bandwidth limits.
+
+pub mod max_min;

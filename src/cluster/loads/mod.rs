@@ -1,0 +1,3 @@
+//! State of backends that nodes share.
+
+pub mod exchange;

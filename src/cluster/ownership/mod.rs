@@ -1,0 +1,4 @@
+//! Key ownership.
+
+pub(super) mod batch;
+pub mod unresponsive;
