@@ -1,44 +1,44 @@
-//! The cluster: membership by SWIM (foca), limits and health shared between nodes.
+//! Clustering: SWIM membership (using foca), and the protocols that share state between nodes.
 //!
 //! ```text
-//!           ┌───────────────── machine (pure: now, input → output) ──────────────────┐
-//! socket ─▶ │ wire ─▶ ReceiveBudget ─┬─ SWIM ────▶ Driver (foca) ─▶ Roster ──────────│─▶ members
-//!  (agent)  │                        ├─ joins ───▶ challenge the address, then admit │
-//!           │                        ├─ limits ──▶ LimitSync ─▶ OwnerTable ──────────│─▶ levels
-//!           │                        ├─ permits ─▶ Lender, Borrower ─────────────────│─▶ permits
-//!           │                        ├─ loads ───▶ LoadReceiver ─────────────────────│─▶ loads
-//!           │                        └─ health ──▶ VerdictReceiver ──────────────────│─▶ votes
-//! socket ◀─ │ wire ◀─ SendBudget ◀── all of these, and RejoinSchedule                │
-//!           └────────────────────────────────────────────────────────────────────────┘
+//!            ┌────────────────────── machine ───────────────────────┐
+//! socket ──▶ │ decrypt ─▶ receive budget ─┬─▶ membership, joins     │
+//! (agent)    │                            ├─▶ rate limits           │
+//!            │                            └─▶ protocols             │
+//! socket ◀── │ send budget ◀─ encrypt ◀────── all of the above      │
+//!            └──────────────────────────────────────────────────────┘
 //! ```
 //!
-//! The [`machine`] knows neither socket nor clock; [`Cluster`] runs one on a thread of its own.
+//! The [`machine`] does no I/O and reads no clock. [`Cluster`] runs it on a dedicated thread. Each
+//! protocol has its own module and implements the `Protocol` trait.
 
 mod advertise;
 mod agent;
-pub mod bandwidth;
+mod anti_entropy;
+mod bandwidth;
 pub mod calls;
-pub mod circuits;
+mod circuits;
 mod deps;
 pub mod handle;
 mod interfaces;
 mod io;
 pub mod limits;
-pub mod loads;
+mod loads;
 pub mod machine;
 pub mod membership;
 pub mod metrics;
 pub mod overrides;
-pub mod ownership;
+mod ownership;
 pub mod permits;
 pub mod plan;
 pub mod profile;
+mod protocol;
 mod seeds;
 pub mod state;
 mod status;
 pub mod tickets;
 pub mod transport;
-pub mod verdicts;
+mod verdicts;
 pub mod wire;
 
 pub use agent::RECEIVE_BUFFER;

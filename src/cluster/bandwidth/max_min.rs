@@ -13,7 +13,7 @@ use crate::base::Actor;
 use crate::traffic::{BandwidthDemand, CapKey};
 
 /// Nodes report this often.
-pub const EVERY: Duration = Duration::from_millis(100);
+pub(super) const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 /// A node that does not report has no part any more after this.
 const GONE: Duration = Duration::from_millis(500);
 /// So long after the first report a new owner gives even shares only: others have not reported yet.
@@ -27,7 +27,7 @@ const MOST: usize = 1 << 17;
 
 /// All keys that this node splits.
 #[derive(Debug, Default)]
-pub struct MaxMinShares(HashMap<CapKey, Split>);
+pub(super) struct MaxMinShares(HashMap<CapKey, Split>);
 
 #[derive(Debug)]
 struct Split {
@@ -46,7 +46,7 @@ struct HolderPart {
 
 impl MaxMinShares {
     /// `holder` reports what it moves; its part of the rate, in bytes per second. `nodes` share.
-    pub fn report(
+    pub(super) fn report(
         &mut self,
         now: Instant,
         holder: Actor,
@@ -87,7 +87,7 @@ impl MaxMinShares {
     }
 
     /// Forgets keys without reports.
-    pub fn expire(&mut self, now: Instant) {
+    pub(super) fn expire(&mut self, now: Instant) {
         self.0.retain(|_, split| {
             split.parts.retain(|part| now.saturating_duration_since(part.reported_at) < GONE);
             !split.parts.is_empty()
@@ -95,13 +95,8 @@ impl MaxMinShares {
     }
 
     /// Keys.
-    pub fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.0.len()
-    }
-
-    /// There are none.
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
     }
 }
 
@@ -148,7 +143,7 @@ mod tests {
         for round in 0..rounds {
             for (id, &(moved, hungry)) in demands.iter().enumerate() {
                 let demand = BandwidthDemand { key: KEY, rate: RATE, moved, hungry };
-                let now = began + EVERY * round;
+                let now = began + REPORT_INTERVAL * round;
                 parts[id] = splits.report(now, node(id as u64), &demand, 4).unwrap();
             }
             let least = RATE / 4 / LEAST * demands.len() as u64;
@@ -197,6 +192,6 @@ mod tests {
         }
         assert_eq!(splits.len(), MOST);
         splits.expire(now + GONE);
-        assert!(splits.is_empty());
+        assert_eq!(splits.len(), 0);
     }
 }

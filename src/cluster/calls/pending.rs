@@ -1,41 +1,79 @@
-//! One peer that this node asks something, and what has come of its answer.
+//! Collects the peers' responses to this node's calls.
 
-use crate::base::NodeName;
-use crate::cluster::calls::{MOST_ANSWER, NoAnswer};
+use std::collections::{HashMap, HashSet};
+
+use super::{MOST_ANSWER, NoAnswer, PeerAnswer};
+use crate::base::{Actor, NodeName};
+use crate::cluster::membership::roster::Roster;
 use crate::cluster::wire::Reason;
 use crate::cluster::wire::records::AnswerPart;
 
-/// The agent's id of a call, never used twice.
+/// Identifies a call. The agent never reuses an ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct CallId(pub u64);
 
-/// One peer that is asked, as its stream keeps it.
-#[derive(Debug)]
-pub(in crate::cluster) struct Asking {
-    pub(in crate::cluster) call: CallId,
-    pub(in crate::cluster) node: NodeName,
-    pub(in crate::cluster) question: Vec<u8>,
-    /// What came of the answer: nothing from a node without calls.
-    pub(in crate::cluster) answer: Option<Result<Vec<u8>, NoAnswer>>,
+/// This node's calls that are waiting for responses.
+#[derive(Debug, Default)]
+pub(in crate::cluster) struct PendingCalls {
+    /// The responses so far, and the number of peers that were queried.
+    calls: HashMap<CallId, (Vec<PeerAnswer>, usize)>,
+    /// Peers that run a version without calls. They are not queried again.
+    unsupported: HashSet<Actor>,
 }
 
-impl Asking {
-    /// Takes in a piece of the answer.
-    pub(in crate::cluster) fn receive(&mut self, part: AnswerPart) -> Result<(), Reason> {
-        if part.refusal != 0 {
-            self.answer = Some(Err(NoAnswer::of_number(part.refusal)));
-            return Ok(());
+/// The part of a call that goes to one peer, over one stream.
+#[derive(Debug)]
+pub(in crate::cluster) struct PeerCall {
+    pub(in crate::cluster) id: CallId,
+    pub(in crate::cluster) peer: Actor,
+    pub(in crate::cluster) name: NodeName,
+    pub(in crate::cluster) query: Vec<u8>,
+    /// The response so far. It stays `None` if the peer's version does not support calls.
+    pub(in crate::cluster) response: Option<Result<Vec<u8>, NoAnswer>>,
+}
+
+impl PendingCalls {
+    /// Registers a call that expects a result from each of `peers` peers.
+    pub(in crate::cluster) fn start(&mut self, id: CallId, peers: usize, members: &Roster) {
+        self.unsupported.retain(|actor| members.row(*actor).is_some());
+        self.calls.insert(id, (Vec::new(), peers));
+    }
+
+    pub(in crate::cluster) fn is_unsupported(&self, peer: Actor) -> bool {
+        self.unsupported.contains(&peer)
+    }
+
+    /// Records one peer's result: `failure` if there is one, and otherwise its response.
+    pub(in crate::cluster) fn record(&mut self, call: PeerCall, failure: Option<NoAnswer>) {
+        let answer = failure.map(Err).or(call.response).unwrap_or_else(|| {
+            self.unsupported.insert(call.peer);
+            Err(NoAnswer::Older)
+        });
+        if let Some((results, _)) = self.calls.get_mut(&call.id) {
+            results.push(PeerAnswer { node: call.name, answer });
         }
-        if let Ok(answer) = self.answer.get_or_insert_with(|| Ok(Vec::new())) {
-            answer.extend_from_slice(&part.piece);
-            if answer.len() > MOST_ANSWER {
+    }
+
+    /// Removes the call if every peer has a result, and returns the results sorted by node name.
+    pub(in crate::cluster) fn take_complete(&mut self, id: CallId) -> Option<Vec<PeerAnswer>> {
+        self.calls.get(&id).filter(|(results, expected)| results.len() == *expected)?;
+        let (mut results, _) = self.calls.remove(&id)?;
+        results.sort_by(|a, b| a.node.cmp(&b.node));
+        Some(results)
+    }
+}
+
+impl PeerCall {
+    /// Appends a chunk to the response.
+    pub(in crate::cluster) fn receive(&mut self, part: &AnswerPart) -> Result<(), Reason> {
+        if part.refusal != 0 {
+            self.response = Some(Err(NoAnswer::of_number(part.refusal)));
+        } else if let Ok(response) = self.response.get_or_insert_with(|| Ok(Vec::new())) {
+            response.extend_from_slice(&part.piece);
+            if response.len() > MOST_ANSWER {
                 return Err(Reason::TooLong);
             }
         }
         Ok(())
-    }
-
-    pub(in crate::cluster) fn answered(&self) -> bool {
-        self.answer.is_some()
     }
 }

@@ -1,11 +1,4 @@
-//! Stances on backends whose circuits open and close, shared between nodes. As long as nothing fails,
-//! nothing is sent. A node whose requests fail says so to all; then every node with requests for that
-//! backend says how it sees it, until a probe has gone well and all have heard of it.
-//!
-//! ```text
-//!   own circuits ─▶ changed? ─▶ all rows to every peer ─▶ twice more, against loss ─▶ now and then
-//!   datagram ─▶ rows of the peer ─▶ stances ─▶ SharedCircuit
-//! ```
+//! Decides when to send circuit states, and stores the states that peers sent.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
@@ -30,7 +23,7 @@ const SAME: Duration = Duration::from_secs(1);
 
 /// Own stances, on their way out.
 #[derive(Debug, Default)]
-pub struct CircuitSender {
+pub(super) struct CircuitSender {
     seq: u64,
     last: Vec<(u64, Stance)>,
     due: Vec<Instant>,
@@ -39,7 +32,12 @@ pub struct CircuitSender {
 impl CircuitSender {
     /// The next round to `peers` peers, out of the `own` stances that others need: a record per
     /// datagram, or none when nothing is due.
-    pub fn round(&mut self, now: Instant, own: Vec<(u64, Stance)>, peers: usize) -> Vec<Record> {
+    pub(super) fn round(
+        &mut self,
+        now: Instant,
+        own: Vec<(u64, Stance)>,
+        peers: usize,
+    ) -> Vec<Record> {
         if own != self.last {
             self.due = REPEATS.map(|after| now + after).to_vec();
             self.last = own;
@@ -64,7 +62,7 @@ impl CircuitSender {
     }
 
     /// A peer has come: the next round is due at once.
-    pub fn resend_soon(&mut self, now: Instant) {
+    pub(super) fn resend_soon(&mut self, now: Instant) {
         self.due.push(now);
     }
 }
@@ -89,7 +87,7 @@ fn stance(row: &CircuitRow, now: Instant) -> Stance {
 
 /// The peers' stances.
 #[derive(Debug, Default)]
-pub struct CircuitReceiver(BTreeMap<Actor, HashMap<u64, PeerStance>>);
+pub(super) struct CircuitReceiver(BTreeMap<Actor, HashMap<u64, PeerStance>>);
 
 #[derive(Debug)]
 struct PeerStance {
@@ -101,7 +99,7 @@ struct PeerStance {
 
 impl CircuitReceiver {
     /// Receives a peer's rows, of those backends that are `known` here, which bounds the memory.
-    pub fn receive(
+    pub(super) fn receive(
         &mut self,
         now: Instant,
         actor: Actor,
@@ -126,7 +124,7 @@ impl CircuitReceiver {
     }
 
     /// Forgets peers that `keep` refuses, and rows that have not come again.
-    pub fn expire(&mut self, now: Instant, keep: impl Fn(Actor) -> bool) {
+    pub(super) fn expire(&mut self, now: Instant, keep: impl Fn(Actor) -> bool) {
         self.0.retain(|actor, rows| {
             rows.retain(|_, row| now < row.until);
             !rows.is_empty() && keep(*actor)
@@ -134,7 +132,7 @@ impl CircuitReceiver {
     }
 
     /// What the peers say of a backend.
-    pub fn stances(&self, backend: u64) -> Vec<Stance> {
+    pub(super) fn stances(&self, backend: u64) -> Vec<Stance> {
         self.0.values().filter_map(|rows| rows.get(&backend)).map(|row| row.stance).collect()
     }
 }

@@ -1,3 +1,76 @@
-//! State of backends that nodes share.
+//! Shares circuit breaker state between nodes.
+//!
+//! Nothing is sent while no backend fails. A node whose requests to a backend fail reports that to
+//! all peers. Every node that uses the backend then reports its own view of it (a `Stance`), until a
+//! probe has succeeded and all nodes know. A change is sent immediately, twice more in case of
+//! loss, and then periodically.
 
-pub mod exchange;
+mod exchange;
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use self::exchange::{CircuitReceiver, CircuitSender};
+use super::io::{MachineDeps, Setup};
+use super::membership::identity::Identity;
+use super::protocol::{Context, MemberEvent, Protocol, Received};
+use super::wire::Kind;
+use super::wire::records::Record;
+use crate::health::CircuitTable;
+
+pub(super) struct CircuitProtocol {
+    table: Arc<CircuitTable>,
+    sender: CircuitSender,
+    receiver: CircuitReceiver,
+}
+
+impl Protocol for CircuitProtocol {
+    fn new(_setup: &Setup, deps: &MachineDeps, _now: Instant) -> Self {
+        CircuitProtocol {
+            table: Arc::clone(&deps.circuits),
+            sender: CircuitSender::default(),
+            receiver: CircuitReceiver::default(),
+        }
+    }
+
+    fn receive(&mut self, cx: &mut Context<'_>, from: Identity, record: &Record) -> Received {
+        let Record::Circuits(circuits) = record else { return Received::Unrecognized };
+        let is_known = |backend| self.table.find(backend).is_some();
+        self.receiver.receive(cx.now, from.actor, circuits, is_known);
+        for row in &circuits.rows {
+            if let Some(circuit) = self.table.find(row.backend) {
+                circuit.set_peers(self.receiver.stances(row.backend));
+            }
+        }
+        Received::Handled
+    }
+
+    fn on_member_event(&mut self, cx: &mut Context<'_>, event: MemberEvent<'_>) {
+        if let MemberEvent::Alive(_) = event {
+            self.sender.resend_soon(cx.now);
+        }
+    }
+
+    fn maintain(&mut self, cx: &mut Context<'_>) {
+        self.receiver.expire(cx.now, |actor| cx.members.is_active(actor));
+        // A node that may itself be the problem does not report backend failures.
+        let muted = cx.local.impaired || cx.local.degraded;
+        let mut local = Vec::new();
+        for (backend, circuit) in self.table.all() {
+            let remote = self.receiver.stances(backend);
+            let stance = circuit.with(|circuit| circuit.stance(cx.now));
+            let changed = stance.failed.or(stance.cured).is_some();
+            if !muted && (changed || stance.uses && !remote.is_empty()) {
+                local.push((backend, stance));
+            }
+            circuit.set_peers(remote);
+        }
+        if cx.local.left {
+            return;
+        }
+        let peers = cx.peers();
+        for record in self.sender.round(cx.now, local, peers.len()) {
+            cx.outbox.send(Kind::Health, &peers, record.bytes());
+        }
+    }
+}

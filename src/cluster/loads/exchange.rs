@@ -1,11 +1,4 @@
-//! Counts of connections in flight, shared between nodes. Every node is the only writer of its own.
-//! It sends those that changed, once more in the next round against loss, and now and then all that
-//! are not 0. An idle node sends nothing.
-//!
-//! ```text
-//!   own LoadTable ─▶ changed enough? ─▶ a datagram to every peer ─▶ once more
-//!   datagram ─▶ rows of the peer ─sum, aged─▶ BackendLoad
-//! ```
+//! Selects the connection counts to send, and sums the counts that peers sent.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Arc, Weak};
@@ -15,8 +8,6 @@ use crate::balance::{BackendLoad, LoadEntry};
 use crate::base::{Actor, RuleName};
 use crate::cluster::wire::records::{LoadRows, Record};
 
-/// Between two reads of the load table, on average.
-pub const READ_EVERY: Duration = Duration::from_millis(200);
 /// The least between two rounds; for each peer beyond [`NEAR`] a tenth of that longer, so that a
 /// round costs a large cluster's node little more than a small one's.
 const ROUND: Duration = Duration::from_millis(150);
@@ -38,7 +29,7 @@ const ROWS_PER_PART: usize = 80;
 
 /// Own counts, on their way out.
 #[derive(Debug)]
-pub struct LoadSender {
+pub(super) struct LoadSender {
     seq: u64,
     sent: HashMap<u64, (u32, Instant)>,
     /// Backends sent in the last round.
@@ -51,7 +42,7 @@ pub struct LoadSender {
 
 impl LoadSender {
     /// Nothing sent yet.
-    pub fn new(now: Instant) -> Self {
+    pub(super) fn new(now: Instant) -> Self {
         LoadSender {
             seq: 0,
             sent: HashMap::new(),
@@ -63,13 +54,13 @@ impl LoadSender {
     }
 
     /// Whether a round is due.
-    pub fn due(&self, now: Instant) -> bool {
+    pub(super) fn due(&self, now: Instant) -> bool {
         now >= self.next
     }
 
     /// The next round to `peers` peers, out of `own` counts by backend's id: a record per datagram.
     /// All that is returned counts as sent.
-    pub fn round(&mut self, now: Instant, own: &[(u64, u32)], peers: usize) -> Vec<Record> {
+    pub(super) fn round(&mut self, now: Instant, own: &[(u64, u32)], peers: usize) -> Vec<Record> {
         let peers = peers as u32;
         self.next = now + ROUND.max(ROUND / NEAR * peers);
         let interval = REFRESH.max(REFRESH_PER_PEER * peers);
@@ -108,14 +99,14 @@ impl LoadSender {
     }
 
     /// A peer has come: all counts are sent in the next round, and in some later ones.
-    pub fn resend_soon(&mut self, now: Instant) {
+    pub(super) fn resend_soon(&mut self, now: Instant) {
         self.extra_refreshes = NEW_PEER.map(|after| now + after).to_vec();
     }
 }
 
 /// The peers' counts.
 #[derive(Debug, Default)]
-pub struct LoadReceiver {
+pub(super) struct LoadReceiver {
     peers: BTreeMap<Actor, Peer>,
     /// This node's backends, by id.
     backends: HashMap<u64, RemoteLoad>,
@@ -158,7 +149,7 @@ impl LoadReceiver {
     /// Receives a peer's counts, and publishes them at once: sums that move only now and then make
     /// all nodes choose the same backend in between. Rows of backends that are not known here are
     /// dropped, which bounds the memory.
-    pub fn receive(&mut self, now: Instant, actor: Actor, load: &LoadRows) {
+    pub(super) fn receive(&mut self, now: Instant, actor: Actor, load: &LoadRows) {
         let interval = Duration::from_millis(load.interval.into()).clamp(REFRESH, LONGEST);
         let new = || Peer { interval, rows: HashMap::new() };
         let peer = self.peers.entry(actor).or_insert_with(new);
@@ -179,7 +170,12 @@ impl LoadReceiver {
     /// Sums up anew, for this node's `own` backends of now. Forgets peers that `keep` refuses, and
     /// rows that have not come again for three intervals. After two they count half: there may be
     /// no connections left, or as many.
-    pub fn refresh(&mut self, now: Instant, own: &[LoadEntry], keep: impl Fn(Actor) -> bool) {
+    pub(super) fn refresh(
+        &mut self,
+        now: Instant,
+        own: &[LoadEntry],
+        keep: impl Fn(Actor) -> bool,
+    ) {
         let mut sums: HashMap<u64, u64> = own.iter().map(|b| (b.key.id(), 0)).collect();
         self.peers.retain(|actor, peer| {
             let interval = peer.interval;
@@ -215,7 +211,7 @@ impl LoadReceiver {
     }
 
     /// Whether this node has no backends.
-    pub fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.backends.is_empty()
     }
 }

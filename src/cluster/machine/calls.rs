@@ -10,15 +10,14 @@
 //! knows. Who answers is the node above: the machine hands the question out
 //! ([`Output::Question`]) and goes on; the answer comes back as an input.
 
-use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::time::Instant;
 
 use super::push_pull::StreamState;
 use super::{GossipMachine, Output};
 use crate::base::{Actor, NodeId, NodeName};
-use crate::cluster::calls::pending::{Asking, CallId};
-use crate::cluster::calls::{ANSWER_TIMEOUT, MOST_ANSWER, MOST_ASKED, NoAnswer, PeerAnswer};
+use crate::cluster::calls::pending::{CallId, PeerCall};
+use crate::cluster::calls::{ANSWER_TIMEOUT, MOST_ANSWER, MOST_ASKED, NoAnswer};
 use crate::cluster::transport::budget::Priority;
 use crate::cluster::transport::public_ip::is_public;
 use crate::cluster::transport::push_pull::StreamId;
@@ -29,15 +28,6 @@ use crate::cluster::wire::records::{AnswerPart, MOST_PIECE, Question, Record};
 const MOST_ANSWERING: usize = 32;
 const MOST_OF_ONE: usize = 4;
 
-/// Calls of this node that wait for answers.
-#[derive(Debug, Default)]
-pub(super) struct Calls {
-    /// Answers so far, and how many are still to come.
-    waiting: HashMap<CallId, (Vec<PeerAnswer>, usize)>,
-    /// Peers that answered as a version without calls does: no use to ask them again.
-    older: HashSet<Actor>,
-}
-
 impl GossipMachine {
     /// Asks all active members but this one, or the one that is `to`.
     pub(super) fn call_peers(
@@ -47,36 +37,31 @@ impl GossipMachine {
         to: Option<&NodeName>,
         question: &[u8],
     ) {
-        let roster = &self.roster;
-        self.calls.older.retain(|actor| roster.row(*actor).is_some());
         let rows = self.roster.rows().filter(|row| row.state.active());
         let peers = rows.map(|row| {
             let at = row.meta.as_ref().and_then(|meta| meta.sync);
             (row.identity.actor, row.name(), at)
         });
         let peers: Vec<_> = peers.filter(|(_, name, _)| to.is_none_or(|to| to == name)).collect();
-        self.calls.waiting.insert(call, (Vec::new(), peers.len()));
-        for (number, (peer, node, at)) in peers.into_iter().enumerate() {
+        self.calls.start(call, peers.len(), &self.roster);
+        for (number, (peer, name, at)) in peers.into_iter().enumerate() {
             let refused = |why: &str| Err(NoAnswer::Failed(why.to_owned()));
             let at = match at {
                 _ if number >= MOST_ASKED => Err(NoAnswer::NotAsked),
-                _ if self.calls.older.contains(&peer) => Err(NoAnswer::Older),
+                _ if self.calls.is_unsupported(peer) => Err(NoAnswer::Older),
                 None => refused("its push/pull address is not known yet"),
                 Some(at) if !self.may_open_to(at) => {
                     refused("its address is public, and gossip is plaintext")
                 }
                 Some(at) => Ok(at),
             };
+            let call = PeerCall { id: call, peer, name, query: question.to_vec(), response: None };
             match at {
-                Ok(at) => {
-                    let question = question.to_vec();
-                    let asking = Asking { call, node, question, answer: None };
-                    self.open_call(now, peer, at, asking);
-                }
-                Err(why) => self.gather(call, PeerAnswer { node, answer: Err(why) }),
+                Ok(at) => self.open_call(now, at, call),
+                Err(error) => self.calls.record(call, Some(error)),
             }
         }
-        self.finish_if_whole(call);
+        self.finish_call_if_complete(call);
     }
 
     /// Sends active members, or the one that is `to`, a datagram that every version answers by one.
@@ -95,10 +80,10 @@ impl GossipMachine {
     }
 
     /// The first turn of a call.
-    pub(super) fn question_turn(&self, asking: &Asking) -> Vec<Vec<u8>> {
+    pub(super) fn question_turn(&self, call: &PeerCall) -> Vec<Vec<u8>> {
         // A node without calls expects a digest, and compares states as ever.
         let digest = Record::StateDigest(self.state_digest());
-        let question = Record::Question(Question { question: asking.question.clone() });
+        let question = Record::Question(Question { question: call.query.clone() });
         vec![digest.bytes(), question.bytes()]
     }
 
@@ -157,37 +142,15 @@ impl GossipMachine {
         self.outputs.push_back(Output::Write { stream, bytes });
     }
 
-    /// A stream by which this node asked is over; `failed` says why, if it failed.
-    pub(super) fn end_call(
-        &mut self,
-        asking: Asking,
-        peer: Option<Actor>,
-        failed: Option<NoAnswer>,
-    ) {
-        let answer = match (failed, asking.answer) {
-            (Some(why), _) => Err(why),
-            (None, Some(answer)) => answer,
-            (None, None) => {
-                self.calls.older.extend(peer);
-                Err(NoAnswer::Older)
-            }
-        };
-        self.gather(asking.call, PeerAnswer { node: asking.node, answer });
-        self.finish_if_whole(asking.call);
+    /// Records the result of a call whose stream has ended.
+    pub(super) fn end_call(&mut self, call: PeerCall, failure: Option<NoAnswer>) {
+        let id = call.id;
+        self.calls.record(call, failure);
+        self.finish_call_if_complete(id);
     }
 
-    fn gather(&mut self, call: CallId, answer: PeerAnswer) {
-        if let Some((answers, missing)) = self.calls.waiting.get_mut(&call) {
-            answers.push(answer);
-            *missing -= 1;
-        }
-    }
-
-    fn finish_if_whole(&mut self, call: CallId) {
-        if self.calls.waiting.get(&call).is_some_and(|(_, missing)| *missing == 0)
-            && let Some((mut answers, _)) = self.calls.waiting.remove(&call)
-        {
-            answers.sort_by(|one, other| one.node.cmp(&other.node));
+    fn finish_call_if_complete(&mut self, call: CallId) {
+        if let Some(answers) = self.calls.take_complete(call) {
             self.outputs.push_back(Output::Answers { call, answers });
         }
     }

@@ -183,7 +183,7 @@ impl GossipMachine {
             }
         }
         // A join went to a seed's address before its boot was known; now it is.
-        let member = self.roster.row(actor).is_some_and(|row| row.state.active());
+        let member = self.roster.is_active(actor);
         let joining = |at: Instant| now.saturating_duration_since(at) < JOINING;
         if !member && !self.left && self.joining.is_some_and(joining) {
             self.send_join(now, Some(actor), from, 0);

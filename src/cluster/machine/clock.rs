@@ -16,7 +16,7 @@ use super::tick::REFUSED_FOR;
 use super::{GossipMachine, Output};
 use crate::base::{Actor, time};
 use crate::cluster::membership::driver::Driver;
-use crate::cluster::membership::identity::{FURTHEST_AHEAD, Identity};
+use crate::cluster::membership::identity::{Identity, max_generation};
 use crate::cluster::transport::budget::Priority;
 use crate::cluster::wire::Kind;
 use crate::cluster::wire::records::{OtherTime, Record};
@@ -30,11 +30,6 @@ const LOG_EVERY: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_secs(300);
 /// Most nodes that are remembered for that.
 const MOST: usize = 256;
-
-/// The latest generation that is accepted when it is `unix_ms`.
-pub(super) fn furthest(unix_ms: u64) -> u64 {
-    unix_ms.saturating_add(FURTHEST_AHEAD.as_millis() as u64)
-}
 
 /// Milliseconds since 1970, carried on by the monotonic clock from when they were last read.
 #[derive(Debug)]
@@ -85,7 +80,7 @@ impl GossipMachine {
         if unix_ms.abs_diff(self.unix_ms(now)) >= STEP_MS {
             let before = time::rfc3339(self.unix_ms(now));
             tracing::info!(%before, now = %time::rfc3339(unix_ms), "the system clock was changed");
-            self.tickets.set_clock(unix_ms, self.setup.ticket_span, &self.deps.tickets.current());
+            self.protocols.tickets.set_clock(unix_ms);
             self.clock.set = true;
             self.clock.distrusted.clear();
         }
@@ -102,7 +97,7 @@ impl GossipMachine {
             return;
         }
         self.clock.set = false;
-        if own.generation <= furthest(unix_ms) {
+        if own.generation <= max_generation(unix_ms) {
             return;
         }
         tracing::warn!(
@@ -149,7 +144,7 @@ impl GossipMachine {
     /// Handles a refusal for this node's generation.
     pub(super) fn receive_other_time(&mut self, now: Instant, other: &OtherTime) {
         let own = self.driver.identity();
-        let accepted = own.generation <= furthest(other.unix_ms);
+        let accepted = own.generation <= max_generation(other.unix_ms);
         if other.to != own.actor || accepted || self.driver.active() > 0 {
             return;
         }

@@ -59,7 +59,7 @@ impl GossipMachine {
 
     /// A push/pull is over: its peer has told of all members that it knows to be gone.
     pub(super) fn confirm_gone(&mut self, now: Instant, state: &StreamState) {
-        let Some(theirs) = state.gone else { return };
+        let Some(theirs) = state.gone_digest() else { return };
         let peer = state.session.peer.and_then(|peer| self.roster.row(peer));
         let own = self.driver.identity().generation;
         let there_before = peer.is_some_and(|peer| peer.identity.generation < own);

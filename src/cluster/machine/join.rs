@@ -13,13 +13,12 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use super::clock::furthest;
 use super::tick::REFUSED_FOR;
 use super::{GossipMachine, Output};
 use crate::base::Actor;
 use crate::base::id::stable_hash;
 use crate::cluster::MOST_MEMBERS;
-use crate::cluster::membership::identity::Identity;
+use crate::cluster::membership::identity::{Identity, max_generation};
 use crate::cluster::membership::roster::MemberState;
 use crate::cluster::transport::budget::Priority;
 use crate::cluster::transport::public_ip::is_public;
@@ -95,7 +94,7 @@ impl GossipMachine {
             return Err(Reason::PublicAddress);
         }
         let latest = self.latest(now);
-        if joiner.generation > furthest(latest) {
+        if joiner.generation > max_generation(latest) {
             self.refuse_future_generation(now, from, joiner, &join.meta.name);
             return Err(Reason::FutureGeneration);
         }
@@ -174,7 +173,7 @@ impl GossipMachine {
             }
             return;
         }
-        let accepted = challenge.highest < furthest(self.latest(now));
+        let accepted = challenge.highest < max_generation(self.latest(now));
         if challenge.highest >= own.generation && accepted {
             // Not by the clock, which may have been set to a time that no peer accepts.
             let generation = challenge.highest + 1;

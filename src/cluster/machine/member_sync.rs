@@ -4,46 +4,25 @@
 
 use std::time::{Duration, Instant};
 
-use rand::seq::IndexedRandom;
-
 use super::GossipMachine;
 use crate::base::Actor;
 use crate::base::id::stable_hash;
+use crate::cluster::anti_entropy::Timing;
 use crate::cluster::membership::identity::Identity;
 use crate::cluster::transport::budget::Priority;
 use crate::cluster::wire::records::{Record, ViewDigest, ViewPart};
 use crate::cluster::wire::{Kind, MAX_PAYLOAD};
 
-/// Between two comparisons.
-const CALM: Duration = Duration::from_secs(2);
-/// Between two comparisons while views still differ.
-const EAGER: Duration = Duration::from_millis(300);
-/// How long a node compares often after it saw another view than its own.
-const EAGERNESS: Duration = Duration::from_secs(1);
-/// Between two full views sent: a storm of joins costs a bounded number of bytes.
-const BETWEEN: Duration = Duration::from_millis(50);
+pub(super) const TIMING: Timing = Timing {
+    interval: Duration::from_secs(2),
+    jitter: 0.0,
+    fast_interval: Duration::from_millis(300),
+    fast_period: Duration::from_secs(1),
+    repair_interval: Duration::from_millis(50),
+};
+
 /// Bytes of a member at most: ids, an IPv6 address, generation, incarnation, state.
 const MEMBER: usize = 52;
-
-/// Schedule of the comparisons.
-#[derive(Debug)]
-pub(super) struct MemberSync {
-    next: Instant,
-    eager_until: Instant,
-    sent: Option<Instant>,
-}
-
-impl MemberSync {
-    pub(super) fn new(now: Instant) -> Self {
-        MemberSync { next: now, eager_until: now, sent: None }
-    }
-
-    /// Compares often for a while: a peer has another view, or this node's view changed.
-    pub(super) fn hurry(&mut self, now: Instant) {
-        self.eager_until = now + EAGERNESS;
-        self.next = self.next.min(now + EAGER);
-    }
-}
 
 /// The part of `actor` with its `number` in a sum over all actors, in any order.
 pub(super) fn sum_of(actor: Actor, number: u64) -> u64 {
@@ -54,14 +33,13 @@ pub(super) fn sum_of(actor: Actor, number: u64) -> u64 {
 impl GossipMachine {
     /// Sends a digest of the own view to a peer at random, when it is time.
     pub(super) fn compare_views(&mut self, now: Instant) {
-        if now < self.member_sync.next || self.left {
+        if self.left {
             return;
         }
-        self.member_sync.next = now + if now < self.member_sync.eager_until { EAGER } else { CALM };
-        let peers = self.peers();
-        if let Some(peer) = peers.choose(&mut self.rng) {
+        let peers = || self.roster.active_peers();
+        if let Some(peer) = self.member_sync.next_peer(now, &mut self.rng, peers) {
             let digest = Record::ViewDigest(self.view_digest(false)).bytes();
-            self.send(now, Kind::View, *peer, &digest, Priority::Views);
+            self.send(now, Kind::View, peer, &digest, Priority::Views);
         }
     }
 
@@ -96,11 +74,10 @@ impl GossipMachine {
         if (own.count, own.hash) == (digest.count, digest.hash) || self.left {
             return;
         }
-        self.member_sync.hurry(now);
-        if self.member_sync.sent.is_some_and(|at| now.saturating_duration_since(at) < BETWEEN) {
+        self.member_sync.speed_up(now);
+        if !self.member_sync.admit_repair(now) {
             return;
         }
-        self.member_sync.sent = Some(now);
         for part in self.view_parts() {
             self.send(now, Kind::View, peer, &part, Priority::Views);
         }

@@ -2,27 +2,22 @@
 //! input carries the time of its arrival; outputs are polled. A thousand machines run in one test.
 
 mod absent;
-mod bandwidth;
 mod calls;
 mod challenge;
-mod circuits;
 mod clock;
 mod duplicate_ids;
 mod events;
 mod gone;
 mod isolation;
 mod join;
-mod loads;
 mod member_sync;
-mod overrides;
 mod own_address;
-mod permits;
 mod persisted;
+mod protocols;
 mod push_pull;
 mod receive;
 mod requests;
 mod tick;
-mod tickets;
 
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
@@ -31,19 +26,21 @@ use std::time::{Duration, Instant};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
+use super::anti_entropy::AntiEntropy;
+use super::calls::pending::PendingCalls;
 use super::limits::requests::{PendingRequests, RequestId};
 use super::limits::sync::LimitSync;
 use super::membership::driver::Driver;
 use super::membership::identity::Identity;
 use super::membership::rejoin::RejoinSchedule;
 use super::membership::roster::{Contact, MemberRecord, MemberState, MemberView, Roster};
-use super::metrics::{ClusterMetrics, DatagramCounts};
-use super::tickets::Rotation;
+use super::metrics::{ClusterMetrics, DatagramCounts, PermitMetrics};
+use super::ownership::Ownership;
+use super::protocol::MemberEvent;
 use super::transport::budget::{Priority, ReceiveBudget, SendBudget};
 use super::transport::peer_sessions::PeerSessions;
 use super::transport::pending_sends::PendingSends;
 use super::transport::public_ip::is_public;
-use super::verdicts::exchange::{SelfDiagnosis, VerdictReceiver, VerdictSender, diagnose};
 use super::wire::records::{Leaving, Meta, Record};
 use super::wire::{Kind, PlainCodec};
 use crate::base::{Actor, NodeId};
@@ -85,23 +82,19 @@ pub struct GossipMachine {
     requests: PendingRequests,
     /// Tokens requested from other nodes: the owner, and when.
     token_requests: HashMap<RequestId, (Actor, Instant)>,
-    permits: permits::PermitSharing,
-    bandwidth: bandwidth::BandwidthSharing,
-    verdict_sender: VerdictSender,
-    verdict_receiver: VerdictReceiver,
-    loads: loads::Loads,
-    circuits: circuits::Circuits,
+    protocols: protocols::Protocols,
+    /// The earliest deadline that a protocol returned when it was last polled.
+    protocol_deadline: Option<Instant>,
+    ownership: Ownership,
     send_budget: SendBudget,
     receive_budget: ReceiveBudget,
     traffic: DatagramCounts,
     outputs: VecDeque<Output>,
-    member_sync: member_sync::MemberSync,
+    member_sync: AntiEntropy,
     persisted: persisted::PersistedState,
-    override_sync: overrides::OverrideSync,
     push_pulls: push_pull::PushPulls,
-    calls: calls::Calls,
+    calls: PendingCalls,
     unnamed: Vec<events::Arrival>,
-    tickets: tickets::Tickets,
     meta_seq: u64,
     next_maintenance: Instant,
     /// Whether foca may know something that the roster does not.
@@ -110,9 +103,6 @@ pub struct GossipMachine {
     answered: bool,
     leaving: bool,
     left: bool,
-    diagnosis: SelfDiagnosis,
-    /// Whether this node leaves a part of the health checks to its peers.
-    shares_checks: bool,
     cluster_size: ClusterSize,
     /// Why the cluster does not admit this node, and until when that stands.
     fault: Option<(Instant, String)>,
@@ -134,14 +124,8 @@ impl GossipMachine {
             generation: persisted::first_generation(setup.unix_ms, &setup.state),
         };
         let secret = rng.next_u64();
-        let left = deps.tickets.current();
-        let rotation = Rotation::new(setup.unix_ms, setup.ticket_span, &left);
         let driver = Driver::new(identity, setup.profile, StdRng::seed_from_u64(rng.next_u64()));
         deps.levels.set_cluster_size(now, cluster_size(1, 0, usize::from(setup.seeds)));
-        deps.permits.set_nodes(1);
-        deps.pacers.set_nodes(1);
-        // Permits held from before this start belong to a former boot.
-        deps.permits.mark_all();
         let mut machine = GossipMachine {
             plain_codec: PlainCodec::new(&setup.label, setup.actor),
             sessions: setup
@@ -154,6 +138,9 @@ impl GossipMachine {
             tidied: now,
             plaintext: setup.keys.is_none() || setup.unix_ms < setup.plaintext_until,
             send_budget: SendBudget::new(setup.traffic_cap, now),
+            protocols: protocols::Protocols::new(&setup, &deps, now),
+            protocol_deadline: None,
+            ownership: Ownership::new(now, setup.actor),
             deps,
             began: now,
             clock: clock::Clock::new(now, setup.unix_ms),
@@ -166,30 +153,20 @@ impl GossipMachine {
             limit_sync: LimitSync::new(setup.actor, now, setup.unix_ms, secret, setup.interval),
             requests: PendingRequests::default(),
             token_requests: HashMap::new(),
-            permits: permits::PermitSharing::new(now, setup.actor),
-            bandwidth: bandwidth::BandwidthSharing::new(now),
-            verdict_sender: VerdictSender::default(),
-            verdict_receiver: VerdictReceiver::default(),
-            loads: loads::Loads::new(now, setup.seed),
-            circuits: circuits::Circuits::default(),
             receive_budget: ReceiveBudget::new(now),
             traffic: DatagramCounts::default(),
             outputs: VecDeque::from([Output::Members]),
-            member_sync: member_sync::MemberSync::new(now),
+            member_sync: AntiEntropy::new(member_sync::TIMING, now),
             persisted: persisted::PersistedState::new(setup.state.clone()),
-            override_sync: overrides::OverrideSync::new(now),
             push_pulls: push_pull::PushPulls::new(now),
-            calls: calls::Calls::default(),
+            calls: PendingCalls::default(),
             unnamed: Vec::new(),
-            tickets: tickets::Tickets::new(now, rotation),
             meta_seq: 1,
             next_maintenance: now,
             roster_stale: true,
             answered: false,
             leaving: false,
             left: false,
-            diagnosis: SelfDiagnosis::Sound,
-            shares_checks: true,
             cluster_size: ClusterSize::ALONE,
             fault: None,
             isolation: isolation::Isolation::new(now),
@@ -206,13 +183,15 @@ impl GossipMachine {
     /// Handles an input. Afterwards poll the outputs, then the timeout.
     pub fn handle(&mut self, now: Instant, input: Input<'_>) {
         self.handled = now;
-        self.permits.run(now);
+        if self.ownership.detect_pause(now) {
+            self.notify_protocols(now, MemberEvent::Resumed);
+        }
         self.driver.run(now);
         match input {
             Input::Tick => {}
             Input::Urgent => {
                 self.limit_sync.poll_soon(now);
-                self.permits.store_changed();
+                self.protocols.permits.mark_store_changed();
             }
             Input::Datagram { from, bytes } => {
                 let received = self.receive(now, from, bytes);
@@ -275,14 +254,9 @@ impl GossipMachine {
 
     /// The latest time for the next [`Input::Tick`].
     pub fn poll_timeout(&self) -> Instant {
-        let soonest = self
-            .next_maintenance
-            .min(self.bandwidth.due())
-            .min(self.limit_sync.due())
-            .min(self.rejoin.due());
-        let others =
-            self.driver.due().into_iter().chain(self.requests.due()).chain(self.permits.due());
-        let others = others.chain(self.loads.due()).chain([self.push_pulls.due()]);
+        let soonest = self.next_maintenance.min(self.limit_sync.due()).min(self.rejoin.due());
+        let others = self.driver.due().into_iter().chain(self.requests.due());
+        let others = others.chain(self.protocol_deadline).chain([self.push_pulls.due()]);
         others.fold(soonest, Instant::min)
     }
 
@@ -316,32 +290,23 @@ impl GossipMachine {
 
     /// Votes of peers, by backend's id; only fresh ones of active peers.
     pub fn votes(&self) -> HashMap<u64, Vec<Vote>> {
-        let named = |(actor, report): (Actor, _)| {
-            let observer = self.roster.row(actor)?.name();
-            Some(Vote { observer, node: actor.node, report })
-        };
-        let all = self.verdict_receiver.votes().into_iter();
-        all.map(|(backend, votes)| (backend, votes.into_iter().filter_map(named).collect()))
-            .collect()
+        self.protocols.verdicts.votes(&self.roster)
     }
 
     /// Whether a peer has answered and holds the same overrides, or there are no seeds.
     pub fn answered(&self) -> bool {
-        (self.answered && self.override_sync.compared) || !self.setup.seeds
+        (self.answered && self.protocols.overrides.is_synced()) || !self.setup.seeds
     }
 
     /// Whether this node rather than its backends is at fault.
     pub fn impaired(&self) -> bool {
-        self.diagnosis == SelfDiagnosis::Impaired
+        self.protocols.verdicts.is_impaired()
     }
 
     /// Nodes that share the health checks, this one first. A node that may be at fault itself, or
     /// may not receive its peers' gossip, is alone in the list: it relies on no peer.
     pub fn checking_nodes(&self) -> Vec<NodeId> {
-        let sure = self.diagnosis == SelfDiagnosis::Sound && !self.driver.health.muted();
-        let peers = self.roster.rows().filter(|row| sure && row.shares());
-        let own = std::iter::once(self.setup.actor.node);
-        own.chain(peers.map(|row| row.identity.actor.node)).collect()
+        self.protocols.verdicts.checking_nodes(self.local_node(), &self.roster)
     }
 
     /// Why the cluster does not admit this node, as long as that stands.
@@ -418,7 +383,10 @@ impl GossipMachine {
             duplicates: self.roster.duplicates.len() as u64 + u64::from(self.claimed_lately()),
             restarts: 0,
             silent_ms: 0,
-            permits: self.permit_metrics(),
+            permits: PermitMetrics {
+                split: self.protocols.bandwidth.owned_keys() as u64,
+                ..self.protocols.permits.metrics()
+            },
             requests: self.requests.counts,
             requests_crowded: 0,
             requests_stuck: 0,
@@ -459,7 +427,7 @@ impl GossipMachine {
         if !std::mem::replace(&mut self.leaving, true) {
             self.driver.broadcast(&leaving.bytes());
             self.driver.gossip(now);
-            self.update_permit_owners(now);
+            self.update_key_owners(now);
             self.roster_stale = true;
         }
         for to in self.peers() {
@@ -469,7 +437,7 @@ impl GossipMachine {
 
     /// Active members but this node.
     fn peers(&self) -> Vec<Identity> {
-        self.roster.rows().filter(|row| row.state.active()).map(|row| row.identity).collect()
+        self.roster.active_peers()
     }
 
     /// Sends a payload to a member; `false` when the traffic cap held it back.
@@ -552,32 +520,6 @@ impl GossipMachine {
             self.logged.insert(what, now);
         }
         may
-    }
-
-    /// Compares this node's verdicts with those of its peers.
-    fn diagnose_self(&mut self, now: Instant) {
-        let used = self.deps.verdicts.used();
-        let diagnosis =
-            diagnose(now, self.verdict_sender.own(), used, &self.verdict_receiver.votes());
-        let before = std::mem::replace(&mut self.diagnosis, diagnosis);
-        match (before, diagnosis) {
-            (before, diagnosis) if before == diagnosis => {}
-            (_, SelfDiagnosis::Impaired) => {
-                tracing::warn!(
-                    "most backends are down only from this node; withholding its health votes"
-                );
-            }
-            (SelfDiagnosis::Impaired, _) => {
-                tracing::info!("this node's health checks agree with its peers again");
-            }
-            (_, SelfDiagnosis::Doubtful) => {
-                tracing::info!(
-                    "the backends that this node checks are down only from this node; checking all \
-                     backends"
-                );
-            }
-            (_, SelfDiagnosis::Sound) => tracing::debug!("sharing health checks with peers again"),
-        }
     }
 }
 

@@ -2,10 +2,9 @@
 
 use std::time::Instant;
 
-use super::clock::furthest;
 use super::{GossipMachine, Output};
 use crate::base::Actor;
-use crate::cluster::membership::identity::generation;
+use crate::cluster::membership::identity::{generation, max_generation};
 use crate::cluster::membership::roster::{Event, MemberState};
 use crate::cluster::state::State;
 
@@ -26,7 +25,7 @@ impl PersistedState {
 /// peers ignore this node. But a last one from further ahead than peers accept came from a wrong
 /// clock, and would keep this node out until that day.
 pub(super) fn first_generation(unix_ms: u64, state: &State) -> u64 {
-    let believed = state.generation <= furthest(unix_ms);
+    let believed = state.generation <= max_generation(unix_ms);
     generation(unix_ms, if believed { state.generation } else { 0 })
 }
 

@@ -2,6 +2,7 @@
 //! its first peer or comes back, then now and then with a peer at random.
 
 use std::collections::{BTreeMap, HashMap};
+use std::mem::discriminant;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -11,16 +12,15 @@ use rand::{Rng, RngExt};
 use super::member_sync::sum_of;
 use super::{GossipMachine, Output, StreamEvent};
 use crate::base::{Actor, NodeId};
-use crate::cluster::calls::pending::Asking;
+use crate::cluster::calls::pending::PeerCall;
 use crate::cluster::calls::{ANSWER_TIMEOUT, NoAnswer};
 use crate::cluster::membership::identity::Identity;
 use crate::cluster::metrics::PushPullMetrics;
-use crate::cluster::overrides::{OverrideRow, OverrideStore, PullOverrides};
 use crate::cluster::transport::budget::Priority;
 use crate::cluster::transport::public_ip::is_public;
 use crate::cluster::transport::push_pull::{PushPullSession, StreamId};
 use crate::cluster::wire::records::{
-    GoneDigest, Meta, Question, Record, StateDigest, TicketsDigest, ViewPart, records,
+    GoneDigest, Meta, Question, Record, StateDigest, ViewPart, records,
 };
 use crate::cluster::wire::stream::{FRAME, HELLO, StreamHello};
 use crate::cluster::wire::{Kind, PLAINTEXT, Reason};
@@ -41,8 +41,6 @@ const BETWEEN: Duration = Duration::from_secs(1);
 const MOST_AUTHENTIC: usize = 8;
 /// Most incoming streams of others; the oldest gives way.
 const MOST_UNAUTHENTIC: usize = 256;
-/// Overrides in one turn: comparing reads every one, and gossip brings the rest.
-const MOST_OVERRIDES: usize = 16_384;
 /// Least time between two log lines about failed push/pulls.
 const LOG_EVERY: Duration = Duration::from_secs(600);
 
@@ -51,12 +49,10 @@ const LOG_EVERY: Duration = Duration::from_secs(600);
 pub(super) struct StreamState {
     pub(super) session: PushPullSession,
     address: SocketAddr,
-    digest: Option<StateDigest>,
-    override_sums: Option<Vec<u8>>,
-    tickets: Option<TicketsDigest>,
-    pub(super) gone: Option<GoneDigest>,
+    /// The digests that the peer sent, at most one of each type.
+    digests: Vec<Record>,
     /// By this stream the node asks its peer something.
-    asking: Option<Asking>,
+    call: Option<PeerCall>,
     /// What the peer asks.
     question: Option<Vec<u8>>,
     /// Whether this node works at its answer.
@@ -68,14 +64,25 @@ impl StreamState {
         StreamState {
             session,
             address,
-            digest: None,
-            override_sums: None,
-            tickets: None,
-            gone: None,
-            asking: None,
+            digests: Vec::new(),
+            call: None,
             question: None,
             answering: false,
         }
+    }
+
+    fn state_digest(&self) -> Option<StateDigest> {
+        self.digests.iter().find_map(|record| match record {
+            Record::StateDigest(digest) => Some(*digest),
+            _ => None,
+        })
+    }
+
+    pub(super) fn gone_digest(&self) -> Option<GoneDigest> {
+        self.digests.iter().find_map(|record| match record {
+            Record::GoneDigest(digest) => Some(*digest),
+            _ => None,
+        })
     }
 
     /// Whether frames are sealed, once both hellos are there.
@@ -195,10 +202,11 @@ impl GossipMachine {
         let nodes = (self.driver.active() + 1) as f64;
         let period = PERIOD.mul_f64(nodes.log2().max(1.0));
         self.push_pulls.due = now + period.mul_f64(self.rng.random_range(0.9..1.1));
-        let busy =
-            self.push_pulls.streams.iter().any(|(stream, state)| {
-                matches!(stream, StreamId::Out(_)) && state.asking.is_none()
-            });
+        let busy = self
+            .push_pulls
+            .streams
+            .iter()
+            .any(|(stream, state)| matches!(stream, StreamId::Out(_)) && state.call.is_none());
         if self.left || busy || self.driver.active() == 0 {
             return;
         }
@@ -216,9 +224,9 @@ impl GossipMachine {
     }
 
     /// Opens a stream by which this node asks `peer` something.
-    pub(super) fn open_call(&mut self, now: Instant, peer: Actor, at: SocketAddr, asking: Asking) {
-        let state = self.open_stream(now, peer, at);
-        state.asking = Some(asking);
+    pub(super) fn open_call(&mut self, now: Instant, at: SocketAddr, call: PeerCall) {
+        let state = self.open_stream(now, call.peer, at);
+        state.call = Some(call);
         state.session.ends = now + ANSWER_TIMEOUT;
     }
 
@@ -296,7 +304,9 @@ impl GossipMachine {
                     turn.extend(self.differing_records(now, state)?);
                     self.send_turn(now, stream, state, &turn);
                 }
-                (StreamId::Out(_), 2) if state.asking.as_ref().is_some_and(Asking::answered) => {
+                (StreamId::Out(_), 2)
+                    if state.call.as_ref().is_some_and(|call| call.response.is_some()) =>
+                {
                     return Ok(true);
                 }
                 (StreamId::Out(_), 2) => {
@@ -344,8 +354,8 @@ impl GossipMachine {
         if called {
             self.write(now, stream, ours.bytes(), 1);
         } else {
-            let opening = match &state.asking {
-                Some(asking) => self.question_turn(asking),
+            let opening = match &state.call {
+                Some(call) => self.question_turn(call),
                 None => self.first_turn(now, state.sealed()),
             };
             self.send_turn(now, stream, state, &opening);
@@ -368,21 +378,13 @@ impl GossipMachine {
     }
 
     /// Digests of the own state.
-    fn first_turn(&self, now: Instant, sealed: bool) -> Vec<Vec<u8>> {
-        let digest = Record::StateDigest(self.state_digest()).bytes();
-        // A node without overrides gets all of them without sums.
-        let any = self.deps.overrides.digest().count > 0;
-        let sums = any.then(|| {
-            Record::PullOverrides(PullOverrides {
-                sums: self.deps.overrides.with_store(OverrideStore::sums),
-            })
-        });
-        let tickets = sealed.then(|| Record::TicketsDigest(self.tickets_digest(now, true)));
-        let gone = Record::GoneDigest(self.gone_digest(now)).bytes();
-        [digest, gone]
-            .into_iter()
-            .chain(sums.into_iter().chain(tickets).map(|sums| sums.bytes()))
-            .collect()
+    fn first_turn(&mut self, now: Instant, sealed: bool) -> Vec<Vec<u8>> {
+        let mut digests = vec![
+            Record::StateDigest(self.state_digest()),
+            Record::GoneDigest(self.gone_digest(now)),
+        ];
+        self.each_protocol(now, |protocol, cx| digests.extend(protocol.state_digest(cx)));
+        digests.iter().filter(|digest| sealed || !digest.is_secret()).map(Record::bytes).collect()
     }
 
     pub(super) fn state_digest(&self) -> StateDigest {
@@ -390,7 +392,11 @@ impl GossipMachine {
             .metas()
             .iter()
             .fold(0, |sum: u64, meta| sum.wrapping_add(sum_of(meta.actor, meta.seq)));
-        StateDigest { view: self.view_digest(false), metas, overrides: self.overrides_digest() }
+        StateDigest {
+            view: self.view_digest(false),
+            metas,
+            overrides: self.protocols.overrides.digest(),
+        }
     }
 
     /// Descriptions of all active members, this one first.
@@ -401,9 +407,13 @@ impl GossipMachine {
     }
 
     /// Records that the peer lacks, as far as its digests tell.
-    fn differing_records(&self, now: Instant, state: &StreamState) -> Result<Vec<Vec<u8>>, Reason> {
+    fn differing_records(
+        &mut self,
+        now: Instant,
+        state: &StreamState,
+    ) -> Result<Vec<Vec<u8>>, Reason> {
         // A turn without a digest is not valid.
-        let theirs = state.digest.ok_or(Reason::Undecodable)?;
+        let theirs = state.state_digest().ok_or(Reason::Undecodable)?;
         let own = self.state_digest();
         let mut records = Vec::new();
         if (own.view.count, own.view.hash) != (theirs.view.count, theirs.view.hash) {
@@ -412,22 +422,10 @@ impl GossipMachine {
         if own.metas != theirs.metas {
             records.extend(self.metas().into_iter().map(|meta| Record::Meta(meta).bytes()));
         }
-        records.extend(self.differing_gone(now, state.gone));
-        if self.verdict_sender.any() {
-            records.extend(self.verdict_sender.parts(now).iter().map(Record::bytes));
-        }
-        if own.overrides != theirs.overrides {
-            let nothing = OverrideStore::no_sums();
-            let sums = state.override_sums.as_ref().unwrap_or(&nothing);
-            let rows = self
-                .deps
-                .overrides
-                .with_store(|store| store.rows_differing(now, sums, MOST_OVERRIDES));
-            records.extend(rows.into_iter().flat_map(OverrideRow::records));
-        }
-        if let Some(theirs) = state.tickets.filter(|_| state.sealed()) {
-            records.extend(self.differing_tickets(now, &theirs).unwrap_or_default());
-        }
+        records.extend(self.differing_gone(now, state.gone_digest()));
+        self.each_protocol(now, |protocol, cx| {
+            records.extend(protocol.state_diff(cx, &state.digests))
+        });
         Ok(records)
     }
 
@@ -439,16 +437,13 @@ impl GossipMachine {
         state: &mut StreamState,
         records: Vec<Record>,
     ) -> Result<(), Reason> {
-        let (mut members, mut overrides, mut gone) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut members, mut gone, mut updates) = (Vec::new(), Vec::new(), Vec::new());
         for record in records {
             match record {
                 Record::Question(Question { question }) => state.question = Some(question),
                 Record::AnswerPart(part) => {
-                    state.asking.as_mut().ok_or(Reason::Undecodable)?.receive(part)?;
+                    state.call.as_mut().ok_or(Reason::Undecodable)?.receive(&part)?;
                 }
-                Record::StateDigest(digest) => state.digest = Some(digest),
-                Record::PullOverrides(pull) => state.override_sums = Some(pull.sums),
-                Record::GoneDigest(digest) => state.gone = Some(digest),
                 Record::Gone(member) => gone.push(member),
                 Record::ViewPart(part) => members.extend(part.members),
                 Record::Meta(meta) => {
@@ -456,20 +451,12 @@ impl GossipMachine {
                         self.outputs.push_back(Output::Members);
                     }
                 }
-                Record::HealthPart(_) => self.receive_from_peer(now, peer, record)?,
-                Record::Ban(ban) => overrides.push(OverrideRow::Ban(ban)),
-                Record::Drain(drain) => overrides.push(OverrideRow::Drain(drain)),
-                Record::CutDrain(drain) => overrides.push(OverrideRow::CutDrain(drain)),
-                Record::Backend(backend) => overrides.push(OverrideRow::Backend(backend)),
-                Record::TicketsDigest(_) | Record::Ticket(_) if !state.sealed() => {
-                    return Err(Reason::Plaintext);
+                record if record.is_secret() && !state.sealed() => return Err(Reason::Plaintext),
+                record if record.is_state_digest() => {
+                    state.digests.retain(|old| discriminant(old) != discriminant(&record));
+                    state.digests.push(record);
                 }
-                Record::TicketsDigest(digest) => state.tickets = Some(digest),
-                Record::Ticket(row) => {
-                    if let Err(reason) = self.receive_ticket(now, &row) {
-                        self.traffic.drop(reason);
-                    }
-                }
+                record if record.is_protocol_state() => updates.push(record),
                 _ => return Err(Reason::Undecodable),
             }
         }
@@ -478,9 +465,7 @@ impl GossipMachine {
             self.receive_view(now, peer, ViewPart { members });
         }
         self.take_gone(now, gone, false);
-        if let Err(reason) = self.receive_overrides(now, overrides) {
-            self.traffic.drop(reason);
-        }
+        self.each_protocol(now, |protocol, cx| protocol.merge_state(cx, peer, &updates));
         Ok(())
     }
 
@@ -504,8 +489,8 @@ impl GossipMachine {
 
     pub(super) fn done(&mut self, now: Instant, stream: StreamId, state: StreamState) {
         self.outputs.push_back(Output::Close { stream, graceful: true });
-        if let Some(asking) = state.asking {
-            return self.end_call(asking, state.session.peer, None);
+        if let Some(call) = state.call {
+            return self.end_call(call, None);
         }
         if state.answering {
             return;
@@ -515,9 +500,9 @@ impl GossipMachine {
             StreamId::Out(_) => {
                 self.push_pulls.counted.called += 1;
                 self.push_pulls.wait = AGAIN;
-                let same =
-                    |digest: StateDigest| self.deps.overrides.digest().matches(digest.overrides);
-                self.override_sync.compared |= state.digest.is_some_and(same);
+                if let Some(digest) = state.state_digest() {
+                    self.protocols.overrides.compare(digest.overrides);
+                }
                 tracing::debug!(target: LOG, at = %state.address, "push/pull completed");
             }
         }
@@ -535,10 +520,10 @@ impl GossipMachine {
 
     fn failed(&mut self, now: Instant, stream: StreamId, state: StreamState, why: &str) {
         self.outputs.push_back(Output::Close { stream, graceful: false });
-        if let Some(asking) = state.asking {
+        if let Some(call) = state.call {
             let late = state.session.ends <= now;
             let why = if late { NoAnswer::TimedOut } else { NoAnswer::Failed(why.to_owned()) };
-            return self.end_call(asking, None, Some(why));
+            return self.end_call(call, Some(why));
         }
         if state.answering {
             return;

@@ -9,7 +9,6 @@ use super::{GossipMachine, Output};
 use crate::base::Actor;
 use crate::cluster::MOST_MEMBERS;
 use crate::cluster::membership::identity::Identity;
-use crate::cluster::overrides::OverrideRow;
 use crate::cluster::transport::budget::Priority;
 use crate::cluster::transport::public_ip::is_public;
 use crate::cluster::wire::records::{Record, records};
@@ -53,7 +52,7 @@ impl GossipMachine {
         if kind == Kind::Tickets {
             return Err(Reason::Plaintext);
         }
-        let member = self.roster.row(sender).is_some_and(|row| row.state.active());
+        let member = self.roster.is_active(sender);
         if !self.receive_budget.admit(now, sender, member) {
             return Err(Reason::RateLimited);
         }
@@ -71,7 +70,7 @@ impl GossipMachine {
         anyone: bool,
         payload: &[u8],
     ) -> Result<(), Reason> {
-        self.permits.unresponsive.record_contact(sender);
+        self.ownership.unresponsive.record_contact(sender);
         self.roster.record_contact(now, sender);
         self.check_member(now, from, sender)?;
         if kind == Kind::Swim {
@@ -80,18 +79,7 @@ impl GossipMachine {
         let mut requested = HashSet::new();
         let mut result = Ok(());
         for record in records(payload).map_err(|_| Reason::Undecodable)? {
-            // A reply has more bytes than its request: one of a kind per datagram will do.
-            let request = matches!(
-                record,
-                Record::PullMeta
-                    | Record::PullHealth
-                    | Record::HealthDigest(_)
-                    | Record::ViewDigest(_)
-                    | Record::OverridesDigest(_)
-                    | Record::PullOverrides(_)
-                    | Record::TicketsDigest(_)
-            );
-            if request && !requested.insert(mem::discriminant(&record)) {
+            if record.is_request() && !requested.insert(mem::discriminant(&record)) {
                 return Err(Reason::Undecodable);
             }
             // A datagram that names no recipient may open a challenge, but never admits a node.
@@ -156,18 +144,12 @@ impl GossipMachine {
                 self.receive_other_time(now, &other);
                 Ok(())
             }
-            // Of this kind only sealed datagrams get here.
-            (Kind::Tickets, record) => {
-                let peer = self.peer(sender)?;
-                match record {
-                    Record::TicketsDigest(digest) => self.receive_tickets_digest(now, peer, digest),
-                    Record::Ticket(row) => self.receive_ticket(now, &row)?,
-                    _ => return Err(Reason::Undecodable),
-                }
-                Ok(())
-            }
             (_, record) => {
                 let peer = self.peer(sender)?;
+                // Secrets travel only in `Tickets` datagrams, which are never plaintext.
+                if record.is_secret() != (kind == Kind::Tickets) {
+                    return Err(Reason::Undecodable);
+                }
                 self.receive_from_peer(now, peer, record)
             }
         }
@@ -178,7 +160,7 @@ impl GossipMachine {
         row.map(|row| row.identity).ok_or(Reason::UnknownSender)
     }
 
-    pub(super) fn receive_from_peer(
+    fn receive_from_peer(
         &mut self,
         now: Instant,
         peer: Identity,
@@ -214,41 +196,10 @@ impl GossipMachine {
             Record::LowKeys(low_keys) => {
                 self.limit_sync.receive_low_keys(now, peer.actor, &low_keys, &*self.deps.levels);
             }
-            Record::HealthDigest(digest) => {
-                if self.verdict_receiver.receive_digest(now, peer.actor, digest) {
-                    let pull = Record::PullHealth.bytes();
-                    self.send(now, Kind::Health, peer, &pull, Priority::Views);
-                }
-            }
-            Record::HealthPart(part) => {
-                if self.verdict_receiver.receive_part(now, peer.actor, part) {
-                    self.outputs.push_back(Output::Votes);
-                }
-            }
-            Record::Load(load) => self.loads.receive(now, peer.actor, &load),
-            Record::Circuits(circuits) => self.receive_circuits(now, peer.actor, &circuits),
             Record::ViewDigest(digest) => self.receive_view_digest(now, peer, digest),
             Record::ViewPart(part) => self.receive_view(now, peer, part),
-            Record::PullHealth => self.send_verdicts(now, &[peer]),
-            Record::PermitReport(_)
-            | Record::PermitGrants(_)
-            | Record::PullPermitRecords(_)
-            | Record::PermitRecords(_)
-            | Record::PermitPing(_)
-            | Record::BandwidthReport(_)
-            | Record::BandwidthShares(_) => self.receive_permit_message(now, peer, record),
-            Record::OverridesDigest(digest) => self.receive_overrides_digest(now, peer, digest),
-            Record::PullOverrides(pull) => self.answer_pull_overrides(now, peer, &pull),
-            Record::Ban(ban) => self.receive_overrides(now, vec![OverrideRow::Ban(ban)])?,
-            Record::Drain(drain) => self.receive_overrides(now, vec![OverrideRow::Drain(drain)])?,
-            Record::CutDrain(drain) => {
-                self.receive_overrides(now, vec![OverrideRow::CutDrain(drain)])?
-            }
-            Record::Backend(backend) => {
-                self.receive_overrides(now, vec![OverrideRow::Backend(backend)])?
-            }
-            // Valid, but not in a datagram of this kind.
-            _ => return Err(Reason::Undecodable),
+            Record::PermitPing(ping) => self.ownership.receive_ping(peer.actor, ping),
+            record => self.dispatch(now, peer, &record)?,
         }
         Ok(())
     }

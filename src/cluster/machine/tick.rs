@@ -8,8 +8,8 @@ use super::{GossipMachine, MachineDeps, Output, cluster_size};
 use crate::base::Actor;
 use crate::cluster::membership::identity::Identity;
 use crate::cluster::membership::roster::{Event, MemberState};
+use crate::cluster::protocol::{MAINTENANCE_INTERVAL, MemberEvent};
 use crate::cluster::transport::budget::Priority;
-use crate::cluster::verdicts::exchange::READ_EVERY;
 use crate::cluster::wire::Kind;
 use crate::cluster::wire::records::Record;
 
@@ -46,31 +46,25 @@ impl GossipMachine {
         self.answer_claims(now);
         self.read_inbox();
         self.expire_requests(now);
-        self.report_bandwidth(now);
-        self.run_permits(now);
         self.contact_lost_peers(now);
         self.report_usage(now);
         if now >= self.next_maintenance {
-            self.next_maintenance = now + READ_EVERY;
+            self.next_maintenance = now + MAINTENANCE_INTERVAL;
             // Members that are gone count, and are shown, for a while only.
             self.roster_stale |= self.cluster_size.known > self.cluster_size.alive
                 || self.roster.rows().any(|row| !row.state.active());
             self.refresh_roster(now);
             self.compare_views(now);
             self.pull_names(now);
-            self.sync_verdicts(now);
-            self.sync_circuits(now);
             self.log_problems(now);
             self.tell_arrivals(now);
-            self.maintain_permits(now);
             self.plaintext &=
                 self.sessions.is_none() || self.unix_ms(now) < self.setup.plaintext_until;
             self.maintain_sessions(now);
-            self.run_tickets(now);
+            self.each_protocol(now, |protocol, cx| protocol.maintain(cx));
         }
-        self.run_overrides(now);
+        self.poll_protocols(now);
         self.persist_if_changed();
-        self.sync_loads(now);
         self.run_push_pull(now);
         self.notify_suspects(now);
         for (to, payload) in self.driver.take_sends() {
@@ -92,9 +86,9 @@ impl GossipMachine {
         if !events.is_empty() {
             self.update_absent();
             self.outputs.push_back(Output::Members);
-            self.member_sync.hurry(now);
+            self.member_sync.speed_up(now);
         }
-        self.update_permit_owners(now);
+        self.update_key_owners(now);
         let alone = self.driver.active() == 0;
         self.rejoin.alone(now, alone);
         self.isolation.update(now, alone);
@@ -141,15 +135,23 @@ impl GossipMachine {
         match state {
             MemberState::Alive => {
                 self.rejoin.found(identity.address);
-                self.verdict_sender.resend_soon(now);
-                self.send_overrides_digest(now, *identity);
-                self.send_tickets_digest(now, *identity, false);
-                self.loads.hurry(now);
-                self.circuits.sender.resend_soon(now);
+                self.notify_protocols(now, MemberEvent::Alive(*identity));
             }
             // It may be back as a new boot that no other node contacts.
             MemberState::Suspect | MemberState::Failed => self.rejoin.lost(now, identity.address),
             MemberState::Left => self.rejoin.left(identity.address),
+        }
+    }
+
+    /// Updates the nodes that own permit and bandwidth keys. A leaving node gives up its keys,
+    /// unless it has no peers.
+    pub(super) fn update_key_owners(&mut self, now: Instant) {
+        let mut nodes: Vec<Actor> = self.sharing().collect();
+        if (self.leaving || self.left) && nodes.len() > 1 {
+            nodes.retain(|node| *node != self.setup.actor);
+        }
+        if let Some(previous) = self.ownership.set_nodes(nodes, &self.roster) {
+            self.notify_protocols(now, MemberEvent::OwnersChanged { previous: &previous });
         }
     }
 
@@ -245,44 +247,6 @@ impl GossipMachine {
             let mut payload = Record::Meta(self.meta()).bytes();
             Record::PullMeta.put(&mut payload);
             self.send(now, Kind::Meta, identity, &payload, Priority::Membership);
-        }
-    }
-
-    fn sync_verdicts(&mut self, now: Instant) {
-        let roster = &self.roster;
-        let there = |actor| roster.row(actor).is_some_and(|row| row.shares());
-        if self.verdict_receiver.expire(now, there) {
-            self.outputs.push_back(Output::Votes);
-        }
-        // A node that may be at fault itself does not vote.
-        let muted = self.impaired() || self.driver.health.muted();
-        let changed = self.verdict_sender.update(now, &self.deps.verdicts, muted);
-        self.diagnose_self(now);
-        let shares_checks = self.checking_nodes().len() == self.cluster_size.alive;
-        if std::mem::replace(&mut self.shares_checks, shares_checks) != shares_checks {
-            self.outputs.push_back(Output::Votes);
-        }
-        if self.left || !self.verdict_sender.any() {
-            return;
-        }
-        let peers = self.peers();
-        if changed {
-            self.send_verdicts(now, &peers);
-        } else if self.verdict_sender.digest_due(now, peers.len()) {
-            let digest = self.verdict_sender.digest(peers.len()).bytes();
-            for peer in peers {
-                self.send(now, Kind::Health, peer, &digest, Priority::Views);
-            }
-        }
-    }
-
-    /// Sends all own verdicts to `peers`.
-    pub(super) fn send_verdicts(&mut self, now: Instant, peers: &[Identity]) {
-        for part in self.verdict_sender.parts(now) {
-            let payload = part.bytes();
-            for peer in peers {
-                self.send(now, Kind::Health, *peer, &payload, Priority::Views);
-            }
         }
     }
 

@@ -14,7 +14,7 @@ use super::awareness::LocalHealth;
 use super::broadcasts::{BroadcastFilter, Inbox};
 use super::codec::{Observed, SwimCodec, updates};
 use super::hearsay::Hearsay;
-use super::identity::{FURTHEST_AHEAD, Identity};
+use super::identity::{Identity, max_generation};
 use super::round_trips::Stopwatch;
 use super::timers::Timers;
 use crate::base::Actor;
@@ -109,11 +109,6 @@ impl foca::Runtime<Identity> for &mut FocaEffects {
     }
 }
 
-/// The highest generation that may be honest.
-fn ceiling(unix_ms: u64) -> u64 {
-    unix_ms.saturating_add(FURTHEST_AHEAD.as_millis() as u64)
-}
-
 impl Driver {
     /// Driver for the node `identity`, as yet alone.
     pub fn new(identity: Identity, profile: Profile, rng: StdRng) -> Self {
@@ -179,7 +174,7 @@ impl Driver {
         let doubted = self.doubt_deaths(now, sender, payload);
         {
             let mut observed = self.observed.lock();
-            observed.ceiling = ceiling(unix_ms);
+            observed.ceiling = max_generation(unix_ms);
             observed.above_ceiling = None;
             observed.sender = Some(sender);
             observed.doubted = doubted;
@@ -289,7 +284,7 @@ impl Driver {
     /// Merges members as a peer sees them. They are not broadcast: all nodes compare their members
     /// with each other.
     pub fn merge_members(&mut self, now: Instant, unix_ms: u64, members: Vec<Member<Identity>>) {
-        self.observed.lock().ceiling = ceiling(unix_ms);
+        self.observed.lock().ceiling = max_generation(unix_ms);
         let codec = SwimCodec(Arc::clone(&self.observed));
         let room = MOST_MEMBERS.saturating_sub(self.membership().len());
         let known: HashSet<SocketAddr> = self.membership().map(|m| m.id().address).collect();

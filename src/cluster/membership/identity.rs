@@ -51,6 +51,11 @@ impl Identity {
     }
 }
 
+/// Returns the highest generation that is accepted at the time `unix_ms`.
+pub fn max_generation(unix_ms: u64) -> u64 {
+    unix_ms.saturating_add(FURTHEST_AHEAD.as_millis() as u64)
+}
+
 /// The generation to start with: the clock's, unless a later one was seen at this node's address
 /// (the clock may have been set back since).
 pub fn generation(unix_ms: u64, highest_seen: u64) -> u64 {

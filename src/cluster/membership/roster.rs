@@ -200,6 +200,16 @@ impl Roster {
         self.rows.get(&actor)
     }
 
+    /// Whether `actor` is an alive or suspect member.
+    pub fn is_active(&self, actor: Actor) -> bool {
+        self.row(actor).is_some_and(|row| row.state.active())
+    }
+
+    /// Returns the identities of all alive and suspect peers.
+    pub fn active_peers(&self) -> Vec<Identity> {
+        self.rows().filter(|row| row.state.active()).map(|row| row.identity).collect()
+    }
+
     /// The row of `actor`, to change it.
     pub fn row_mut(&mut self, actor: Actor) -> Option<&mut MemberRecord> {
         self.rows.get_mut(&actor)

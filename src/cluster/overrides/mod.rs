@@ -17,12 +17,14 @@
 
 mod arrivals;
 mod entry;
+mod protocol;
 mod row;
 mod shared;
 mod store;
 mod sums;
 
 pub use entry::{BackendRef, Override, OverrideKey, OverrideValue, format_client};
+pub(super) use protocol::OverrideProtocol;
 pub use row::OverrideRow;
 pub use shared::Overrides;
 pub use store::{MEMORY, MOST_BACKENDS, MOST_BANS, OverrideStore, StoreFull};

@@ -23,8 +23,11 @@
 
 pub mod borrower;
 pub mod lender;
+mod protocol;
 
 use std::time::Duration;
+
+pub(super) use self::protocol::PermitProtocol;
 
 /// A failed node's permits stay lent for so long: it may only be cut off, and serve on.
 pub const HOLD: Duration = Duration::from_secs(5);

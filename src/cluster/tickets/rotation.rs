@@ -260,7 +260,7 @@ impl LocalRotation {
 }
 
 /// A new secret, if there is randomness for it.
-pub(in crate::cluster) fn generate(random: &RandomSource, epoch: u64) -> Option<TicketSecret> {
+pub(super) fn generate(random: &RandomSource, epoch: u64) -> Option<TicketSecret> {
     let mut secret = [0; 32];
     random(&mut secret).then(|| TicketSecret::new(epoch, secret))
 }

@@ -1,9 +1,4 @@
-//! Verdicts on backends, shared between nodes. Every node is the only writer of its own. It sends
-//! them all to every peer when one changes, in parts that fit a datagram, and a short digest that
-//! names their version: after 300 ms and 1 s, then every interval. A peer that holds another
-//! version pulls them. Votes end three intervals after their observer's last digest, or with their
-//! observer. A node that cannot trust its own checks sends a version without verdicts, so that
-//! peers forget the old ones at once.
+//! Versioning, expiry and comparison of health verdicts.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
@@ -12,8 +7,6 @@ use crate::base::{Actor, BackendKey};
 use crate::cluster::wire::records::{HealthDigest, HealthPart, HealthRow, Record};
 use crate::health::{HealthReport, LocalVerdicts, OwnVerdict, Verdict};
 
-/// Between two reads of the own verdicts.
-pub const READ_EVERY: Duration = Duration::from_millis(100);
 /// Shortest time between two digests of an unchanged version.
 const SHORTEST: Duration = Duration::from_secs(3);
 /// Per peer, so that digests cost a node the same in a cluster of any size.
@@ -31,7 +24,7 @@ const MOST_BACKENDS: usize = 16_384;
 
 /// Own verdicts, on their way out.
 #[derive(Debug, Default)]
-pub struct VerdictSender {
+pub(super) struct VerdictSender {
     version: u64,
     /// The verdicts of this version.
     rows: Vec<(u64, HealthReport)>,
@@ -46,7 +39,7 @@ pub struct VerdictSender {
 impl VerdictSender {
     /// Reads the own verdicts; whether there is a new version, which is to be sent in full. It has
     /// no verdicts while `mute`.
-    pub fn update(&mut self, now: Instant, own: &LocalVerdicts, mute: bool) -> bool {
+    pub(super) fn update(&mut self, now: Instant, own: &LocalVerdicts, mute: bool) -> bool {
         self.last = own.fresh(now);
         let shared = if mute { &[][..] } else { &self.last[..] };
         let row = |(key, own): &(BackendKey, OwnVerdict)| (key.id(), own.report);
@@ -67,7 +60,7 @@ impl VerdictSender {
     }
 
     /// Whether a digest is due; counts it as sent.
-    pub fn digest_due(&mut self, now: Instant, peers: usize) -> bool {
+    pub(super) fn digest_due(&mut self, now: Instant, peers: usize) -> bool {
         let before = self.digests_at.len();
         self.digests_at.retain(|at| *at > now);
         if self.digests_at.len() == before {
@@ -80,23 +73,23 @@ impl VerdictSender {
     }
 
     /// Makes the next digest due at once: a peer has come.
-    pub fn resend_soon(&mut self, now: Instant) {
+    pub(super) fn resend_soon(&mut self, now: Instant) {
         self.digests_at.push(now);
     }
 
     /// Whether there has been a verdict at all.
-    pub fn any(&self) -> bool {
+    pub(super) fn any(&self) -> bool {
         self.version > 0
     }
 
     /// The digest.
-    pub fn digest(&self, peers: usize) -> Record {
+    pub(super) fn digest(&self, peers: usize) -> Record {
         let interval = interval(peers).as_millis() as u32;
         Record::HealthDigest(HealthDigest { version: self.version, interval })
     }
 
     /// All verdicts, a record per datagram.
-    pub fn parts(&self, now: Instant) -> Vec<Record> {
+    pub(super) fn parts(&self, now: Instant) -> Vec<Record> {
         let rows = &self.rows[..self.rows.len().min(MOST_BACKENDS)];
         let parts = rows.len().div_ceil(ROWS_PER_PART).max(1) as u16;
         let part = |part: u16| {
@@ -114,7 +107,7 @@ impl VerdictSender {
     }
 
     /// Own verdicts as last read.
-    pub fn own(&self) -> &[(BackendKey, OwnVerdict)] {
+    pub(super) fn own(&self) -> &[(BackendKey, OwnVerdict)] {
         &self.last
     }
 }
@@ -158,7 +151,7 @@ fn interval(peers: usize) -> Duration {
 
 /// The peers' verdicts, by observer.
 #[derive(Debug, Default)]
-pub struct VerdictReceiver(BTreeMap<Actor, Observer>);
+pub(super) struct VerdictReceiver(BTreeMap<Actor, Observer>);
 
 #[derive(Debug)]
 struct Observer {
@@ -177,7 +170,12 @@ struct IncomingVersion {
 
 impl VerdictReceiver {
     /// Receives a digest; whether the observer's verdicts are to be pulled.
-    pub fn receive_digest(&mut self, now: Instant, actor: Actor, digest: HealthDigest) -> bool {
+    pub(super) fn receive_digest(
+        &mut self,
+        now: Instant,
+        actor: Actor,
+        digest: HealthDigest,
+    ) -> bool {
         let interval = Duration::from_millis(digest.interval.into()).clamp(SHORTEST, LONGEST);
         let observer = self.0.entry(actor).or_insert_with(|| Observer::new(now));
         observer.interval = interval;
@@ -189,7 +187,7 @@ impl VerdictReceiver {
     }
 
     /// Receives a part of a version; whether that is complete now, and new.
-    pub fn receive_part(&mut self, now: Instant, actor: Actor, part: HealthPart) -> bool {
+    pub(super) fn receive_part(&mut self, now: Instant, actor: Actor, part: HealthPart) -> bool {
         let most = MOST_BACKENDS.div_ceil(ROWS_PER_PART);
         let parts = usize::from(part.parts);
         if parts == 0 || parts > most || part.part >= part.parts || part.rows.len() > ROWS_PER_PART
@@ -221,7 +219,7 @@ impl VerdictReceiver {
 
     /// Forgets observers that `keep` refuses, and those whose votes have ended; whether there were
     /// any.
-    pub fn expire(&mut self, now: Instant, keep: impl Fn(Actor) -> bool) -> bool {
+    pub(super) fn expire(&mut self, now: Instant, keep: impl Fn(Actor) -> bool) -> bool {
         let before = self.0.len();
         self.0.retain(|actor, observer| {
             // An observer whose first version is not complete yet may still complete it.
@@ -231,7 +229,7 @@ impl VerdictReceiver {
     }
 
     /// All votes by backend's id.
-    pub fn votes(&self) -> VotesByBackend {
+    pub(super) fn votes(&self) -> VotesByBackend {
         let mut all = VotesByBackend::new();
         for (actor, observer) in &self.0 {
             for (backend, report) in &observer.rows {
@@ -243,7 +241,7 @@ impl VerdictReceiver {
 }
 
 /// The peers' votes, by backend's id.
-pub type VotesByBackend = HashMap<u64, Vec<(Actor, HealthReport)>>;
+pub(super) type VotesByBackend = HashMap<u64, Vec<(Actor, HealthReport)>>;
 
 impl Observer {
     fn new(now: Instant) -> Self {
@@ -254,7 +252,7 @@ impl Observer {
 
 /// How far a node may trust its own checks of backends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum SelfDiagnosis {
+pub(super) enum SelfDiagnosis {
     /// As far as any other node.
     #[default]
     Sound,
@@ -272,7 +270,7 @@ pub enum SelfDiagnosis {
 /// A node that shares the checks has an `own` verdict on some backends only, and takes the peers'
 /// word that the others are up: it could never find half of all down. So it is in doubt, and checks
 /// everything itself, as soon as that holds for half of what it does check.
-pub fn diagnose(
+pub(super) fn diagnose(
     now: Instant,
     own: &[(BackendKey, OwnVerdict)],
     used: usize,

@@ -170,6 +170,50 @@ table! {
 }
 
 impl Record {
+    /// Whether the record may trigger a reply that is larger than itself. A datagram may contain
+    /// only one request of each type, which limits amplification.
+    pub fn is_request(&self) -> bool {
+        matches!(
+            self,
+            Record::PullMeta
+                | Record::PullHealth
+                | Record::HealthDigest(_)
+                | Record::ViewDigest(_)
+                | Record::OverridesDigest(_)
+                | Record::PullOverrides(_)
+                | Record::TicketsDigest(_)
+        )
+    }
+
+    /// Whether the record must never be sent or accepted in plaintext.
+    pub fn is_secret(&self) -> bool {
+        matches!(self, Record::TicketsDigest(_) | Record::Ticket(_))
+    }
+
+    /// Whether the record summarizes its sender's state in a push/pull exchange.
+    pub fn is_state_digest(&self) -> bool {
+        matches!(
+            self,
+            Record::StateDigest(_)
+                | Record::GoneDigest(_)
+                | Record::PullOverrides(_)
+                | Record::TicketsDigest(_)
+        )
+    }
+
+    /// Whether the record carries a protocol's state in a push/pull exchange.
+    pub fn is_protocol_state(&self) -> bool {
+        matches!(
+            self,
+            Record::HealthPart(_)
+                | Record::Ban(_)
+                | Record::Drain(_)
+                | Record::CutDrain(_)
+                | Record::Backend(_)
+                | Record::Ticket(_)
+        )
+    }
+
     /// Appends the record to a payload.
     pub fn put(&self, out: &mut Vec<u8>) {
         out.push(self.number());

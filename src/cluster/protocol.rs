@@ -1,0 +1,181 @@
+//! The interface between the gossip dispatcher and the protocols that it runs.
+//!
+//! The dispatcher (`machine`) handles membership, encryption and the traffic budget. A [`Protocol`]
+//! owns its state, does no I/O, and sees the rest of the node only through a [`Context`]. Protocols
+//! are registered in `machine/protocols.rs`.
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+use rand::rngs::StdRng;
+
+use super::io::{MachineDeps, Output, Setup};
+use super::limits::owners::Owners;
+use super::limits::requests::{PendingRequests, RequestId};
+use super::membership::identity::Identity;
+use super::membership::roster::Roster;
+use super::metrics::DatagramCounts;
+use super::ownership::Ownership;
+use super::transport::budget::{Priority, SendBudget};
+use super::transport::peer_sessions::PeerSessions;
+use super::wire::records::Record;
+use super::wire::{Kind, Reason};
+use crate::base::Actor;
+use crate::traffic::OwnerReply;
+
+/// Interval between calls to [`Protocol::maintain`].
+pub(super) const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A gossip protocol. Only `new` and `receive` are required.
+pub(super) trait Protocol {
+    /// Creates the protocol for a node that has no peers yet.
+    fn new(setup: &Setup, deps: &MachineDeps, now: Instant) -> Self
+    where
+        Self: Sized;
+
+    /// Handles a record from an active member. The dispatcher offers each record to one protocol
+    /// after another until one of them recognizes it.
+    fn receive(&mut self, cx: &mut Context<'_>, from: Identity, record: &Record) -> Received;
+
+    /// Reacts to a membership change.
+    fn on_member_event(&mut self, _cx: &mut Context<'_>, _event: MemberEvent<'_>) {}
+
+    /// Does the work that is due, and returns the latest time for the next call. The dispatcher
+    /// calls this after every input, so it must be cheap when nothing is due.
+    fn poll(&mut self, _cx: &mut Context<'_>) -> Option<Instant> {
+        None
+    }
+
+    /// Does periodic work, every [`MAINTENANCE_INTERVAL`] and just before `poll`. All protocols
+    /// share this timer so that an idle node wakes up less often.
+    fn maintain(&mut self, _cx: &mut Context<'_>) {}
+
+    /// Push/pull: returns a summary of the local state for the peer to compare with its own.
+    fn state_digest(&self, _cx: &Context<'_>) -> Option<Record> {
+        None
+    }
+
+    /// Push/pull: returns the encoded records that the peer lacks, judging by its `digests`.
+    fn state_diff(&self, _cx: &Context<'_>, _digests: &[Record]) -> Vec<Vec<u8>> {
+        Vec::new()
+    }
+
+    /// Push/pull: merges one frame of the peer's state, skipping other protocols' records.
+    fn merge_state(&mut self, _cx: &mut Context<'_>, _from: Identity, _records: &[Record]) {}
+}
+
+/// The result of offering a record to a protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Received {
+    /// The protocol handled the record.
+    Handled,
+    /// The record belongs to this protocol but is invalid.
+    Rejected(Reason),
+    /// The record belongs to another protocol.
+    Unrecognized,
+}
+
+impl From<Result<(), Reason>> for Received {
+    fn from(result: Result<(), Reason>) -> Self {
+        result.map_or_else(Received::Rejected, |()| Received::Handled)
+    }
+}
+
+/// A membership change.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum MemberEvent<'a> {
+    /// A peer joined, rejoined or refuted a suspicion. It may have missed updates.
+    Alive(Identity),
+    /// The set of nodes that own keys changed. [`Context::ownership`] has the new set.
+    OwnersChanged { previous: &'a Owners },
+    /// This process was paused for so long that peers may have taken over its keys.
+    Resumed,
+}
+
+/// The parts of the node that a protocol can use during one call.
+pub(super) struct Context<'a> {
+    pub(super) now: Instant,
+    /// Wall-clock time at `now`, in Unix milliseconds.
+    pub(super) unix_ms: u64,
+    pub(super) local: LocalNode,
+    /// All known peers, including those that failed or left.
+    pub(super) members: &'a Roster,
+    pub(super) ownership: &'a mut Ownership,
+    /// Worker requests that are waiting for a reply.
+    pub(super) requests: &'a mut PendingRequests,
+    pub(super) rng: &'a mut StdRng,
+    /// `None` if the node has no keys.
+    pub(super) sessions: Option<&'a PeerSessions>,
+    pub(super) outbox: Outbox<'a>,
+}
+
+/// The state of this node.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LocalNode {
+    pub(super) actor: Actor,
+    /// The node has left the cluster, so peers ignore what it sends.
+    pub(super) left: bool,
+    /// The node sends and accepts plaintext gossip.
+    pub(super) plaintext: bool,
+    /// The node may be missing its peers' gossip: its local health score is poor.
+    pub(super) degraded: bool,
+    /// Most backends appear down to this node only.
+    pub(super) impaired: bool,
+    /// Number of active members that are not leaving, including this node.
+    pub(super) cluster_size: usize,
+}
+
+/// Collects a protocol's output. The dispatcher encrypts and sends the datagrams after the call.
+pub(super) struct Outbox<'a> {
+    pub(super) datagrams: Vec<Datagram>,
+    pub(super) outputs: &'a mut VecDeque<Output>,
+    pub(super) budget: &'a mut SendBudget,
+    pub(super) traffic: &'a mut DatagramCounts,
+}
+
+/// A payload and its recipients.
+pub(super) struct Datagram {
+    pub(super) kind: Kind,
+    pub(super) to: Vec<Identity>,
+    pub(super) payload: Vec<u8>,
+    pub(super) priority: Priority,
+}
+
+impl Context<'_> {
+    /// Returns the active members other than this node.
+    pub(super) fn peers(&self) -> Vec<Identity> {
+        self.members.active_peers()
+    }
+
+    /// Whether datagrams to `peer` are encrypted. During a migration from plaintext, this is true
+    /// only after the peer has proved that it has a key.
+    pub(super) fn encrypts_to(&self, peer: Actor) -> bool {
+        self.sessions.is_some_and(|sessions| !self.local.plaintext || sessions.knows(peer))
+    }
+
+    /// Replies to a worker's request, unless it already has a reply or has timed out.
+    pub(super) fn reply(&mut self, id: RequestId, reply: OwnerReply) {
+        if self.requests.close(id, &reply) {
+            self.outbox.emit(Output::Reply { id, reply });
+        }
+    }
+}
+
+impl Outbox<'_> {
+    /// Sends `payload` to each peer in `to`. It is dropped if the traffic budget is exhausted.
+    pub(super) fn send(&mut self, kind: Kind, to: &[Identity], payload: Vec<u8>) {
+        self.datagrams.push(Datagram { kind, to: to.to_vec(), payload, priority: Priority::Views });
+    }
+
+    /// Sends part of a round for which the protocol has already checked the budget, so that either
+    /// all peers get the round or none does.
+    pub(super) fn send_admitted(&mut self, kind: Kind, to: &[Identity], payload: Vec<u8>) {
+        let priority = Priority::Counters;
+        self.datagrams.push(Datagram { kind, to: to.to_vec(), payload, priority });
+    }
+
+    /// Passes an output to the agent.
+    pub(super) fn emit(&mut self, output: Output) {
+        self.outputs.push_back(output);
+    }
+}
