@@ -940,6 +940,7 @@ components:
         address: {type: string, description: Advertised address.}
         authenticated: {type: boolean, description: Whether all gossip is encrypted and authenticated.}
         advice: {type: string, description: What to do if it is not.}
+        label: {type: [string, 'null'], description: The value of `cluster.label`. Older nodes do not report it.}
         alive: {type: integer, description: 'Live members, including this node.'}
         failed: {type: integer, description: Failed members.}
         fault: {type: [string, 'null'], description: Why the cluster rejects this node.}

@@ -68,6 +68,7 @@ impl FakeNode {
                 workers: 2,
                 pid: 4711,
                 gossip: Some(GossipStatus {
+                    label: None,
                     address: "10.0.0.1:9090".into(),
                     authenticated: false,
                     advice: "keep it on a private network".into(),

@@ -8,6 +8,7 @@
 
 mod cluster;
 mod configured;
+mod label;
 pub mod machine;
 mod network;
 mod resources;
@@ -122,6 +123,7 @@ const CHECKS: &[Check] = &[
     ("mtu", network::mtu),
     ("gossip_buffer", network::gossip_buffer),
     ("gossip", cluster::gossip),
+    ("cluster_label", label::check),
     ("members", cluster::members),
     ("config_drift", cluster::config_drift),
     ("peers", cluster::peers),

@@ -201,6 +201,9 @@ pub struct GossipStatus {
     pub authenticated: bool,
     /// What to do when they are not.
     pub advice: String,
+    /// `cluster.label`; `None` from an older node.
+    #[serde(default)]
+    pub label: Option<String>,
     /// Alive members, this node included.
     pub alive: usize,
     /// Members that have failed, and are neither back nor forgotten.

@@ -127,6 +127,7 @@ fn gossip(node: &Node, cluster: &Cluster) -> api_types::GossipStatus {
         address: cluster.address().to_string(),
         authenticated: metrics.authenticated,
         advice,
+        label: plan.map(|plan| plan.label.clone()),
         alive: metrics.alive as usize,
         failed: members.filter(|member| member.state == MemberState::Failed).count(),
         fault: cluster.fault(),

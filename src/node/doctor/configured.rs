@@ -32,6 +32,8 @@ pub struct Configured {
     pub backends: Vec<SocketAddr>,
     /// The port of `cluster.bind_addr`.
     pub gossip_port: Option<u16>,
+    /// `cluster.label`, if the cluster has no keys.
+    pub plaintext_label: Option<String>,
     /// All ports that the node binds.
     pub ports: BTreeSet<u16>,
     /// Certificates that expire soon, or have: file, what is the matter, what mends it.
@@ -84,10 +86,12 @@ impl Configured {
         let rules = plan.rules.iter().flat_map(|rule| rule.listen.iter().copied());
         let bound = rules.chain(cluster).chain(admin.into_iter().flatten());
         let disks = [("cluster.state_dir", state), ("access_log.output", log)];
+        let plaintext = plan.cluster.as_ref().filter(|cluster| cluster.keys.is_none());
         Configured {
             backlog: plan.tcp.backlog.into(),
             backends: literal.collect(),
             gossip_port: plan.cluster.as_ref().map(|cluster| cluster.bind.port()),
+            plaintext_label: plaintext.map(|cluster| cluster.label.clone()),
             ports: bound.map(|address| address.port()).collect(),
             expiring: plan.expiring().into_iter().filter_map(trouble).collect(),
             disks: disks.into_iter().filter_map(|(key, path)| disk(key, path?)).collect(),

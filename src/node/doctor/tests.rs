@@ -110,6 +110,25 @@ fn a_healthy_node_passes_every_check() {
     assert!(report.text().ends_with("nothing is wrong\n"));
 }
 
+#[test]
+fn a_plaintext_cluster_with_the_default_label_is_reported() {
+    let is_reported = |facts: &Facts| {
+        examine(facts).findings.iter().any(|finding| finding.check == "cluster_label")
+    };
+    for (label, authenticated, expected) in
+        [("default", false, true), ("default", true, false), ("prod", false, false)]
+    {
+        let mut facts = healthy();
+        let gossip = node(&mut facts).status.gossip.as_mut().unwrap();
+        (gossip.label, gossip.authenticated) = (Some(label.to_owned()), authenticated);
+        assert_eq!(is_reported(&facts), expected, "running node, {label}");
+
+        facts.node = Err("no node is running".to_owned());
+        file(&mut facts).plaintext_label = (!authenticated).then(|| label.to_owned());
+        assert_eq!(is_reported(&facts), expected, "file, {label}");
+    }
+}
+
 /// A change that makes one thing wrong, which check finds it, and the command that mends it.
 type Case = (fn(&mut Facts), &'static str, &'static str);
 
@@ -143,6 +162,11 @@ fn each_thing_that_is_wrong_is_found_alone_with_its_command() {
             },
             "memory",
             "docker update --memory 200 --memory-swap 200 ab12",
+        ),
+        (
+            |f| node(f).status.gossip.as_mut().unwrap().label = Some("default".to_owned()),
+            "cluster_label",
+            "tidegate keys generate --file cluster.keys",
         ),
         (|f| f.process.swapped = Some(GIB), "swap", "swapoff -a; swapon -a"),
         (
