@@ -7,6 +7,7 @@ mod challenge;
 mod clock;
 mod duplicate_ids;
 mod events;
+mod forget;
 mod gone;
 mod isolation;
 mod join;
@@ -17,6 +18,7 @@ mod protocols;
 mod push_pull;
 mod receive;
 mod requests;
+mod startup;
 mod tick;
 
 use std::collections::{HashMap, VecDeque};
@@ -54,6 +56,7 @@ const TRY_SEALED: Duration = Duration::from_secs(1);
 pub use super::calls::pending::CallId;
 pub use super::io::{Input, MachineDeps, Output, Setup, StreamEvent, WayTo};
 pub use absent::AbsentPeer;
+pub use startup::StartupSync;
 
 /// One node's part of the cluster.
 pub struct GossipMachine {
@@ -101,6 +104,8 @@ pub struct GossipMachine {
     roster_stale: bool,
     /// Whether a peer has ever answered.
     answered: bool,
+    /// Whether any valid datagram has arrived.
+    peer_reachable: bool,
     leaving: bool,
     left: bool,
     cluster_size: ClusterSize,
@@ -108,6 +113,7 @@ pub struct GossipMachine {
     fault: Option<(Instant, String)>,
     isolation: isolation::Isolation,
     absent: absent::Absent,
+    forgotten: forget::Forgotten,
     /// Until when another node's claim on this node's address is reported.
     claimed_until: Option<Instant>,
     /// When each kind of repeated log line was last written.
@@ -165,12 +171,14 @@ impl GossipMachine {
             next_maintenance: now,
             roster_stale: true,
             answered: false,
+            peer_reachable: false,
             leaving: false,
             left: false,
             cluster_size: ClusterSize::ALONE,
             fault: None,
             isolation: isolation::Isolation::new(now),
             absent: absent::Absent::default(),
+            forgotten: forget::Forgotten::default(),
             claimed_until: None,
             logged: HashMap::new(),
             setup,
@@ -195,6 +203,7 @@ impl GossipMachine {
             }
             Input::Datagram { from, bytes } => {
                 let received = self.receive(now, from, bytes);
+                self.peer_reachable |= received.is_ok();
                 let rejected = received.err().filter(|reason| isolation::may_isolate(*reason));
                 self.absent.record(now, from, rejected);
                 if let Err(reason) = received {
@@ -230,6 +239,7 @@ impl GossipMachine {
             Input::Call { call, to, question } => self.call_peers(now, call, to, question),
             Input::Ping(to) => self.ping_peers(now, to),
             Input::Answer { stream, answer } => self.answer_peer(now, stream, answer),
+            Input::Forget(node) => self.forget(now, node),
             Input::Leaving => self.announce_leaving(now),
             Input::Leave => {
                 self.announce_leaving(now);
@@ -295,7 +305,7 @@ impl GossipMachine {
 
     /// Whether a peer has answered and holds the same overrides, or there are no seeds.
     pub fn answered(&self) -> bool {
-        (self.answered && self.protocols.overrides.is_synced()) || !self.setup.seeds
+        (self.answered && self.protocols.overrides.has_synced()) || !self.setup.seeds
     }
 
     /// Whether this node rather than its backends is at fault.

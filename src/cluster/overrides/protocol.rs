@@ -61,7 +61,7 @@ pub(in crate::cluster) struct OverrideProtocol {
     startup_backoff: Duration,
     mismatches: HashMap<Actor, Mismatch>,
     /// Whether this node has ever had the same overrides as a peer.
-    synced: bool,
+    has_synced: bool,
 }
 
 /// A peer whose overrides differ from this node's.
@@ -85,7 +85,7 @@ impl Protocol for OverrideProtocol {
             last_pull: None,
             startup_backoff: INITIAL_BACKOFF,
             mismatches: HashMap::new(),
-            synced: false,
+            has_synced: false,
         }
     }
 
@@ -165,13 +165,18 @@ impl OverrideProtocol {
     /// Compares a peer's digest with the local one, and returns whether they match.
     pub(in crate::cluster) fn compare(&mut self, remote: OverridesDigest) -> bool {
         let matches = self.overrides.digest().matches(remote);
-        self.synced |= matches;
+        self.has_synced |= matches;
         matches
     }
 
     /// Whether this node has had the same overrides as a peer since it started.
-    pub(in crate::cluster) fn is_synced(&self) -> bool {
-        self.synced
+    pub(in crate::cluster) fn has_synced(&self) -> bool {
+        self.has_synced
+    }
+
+    /// Whether a peer had the same overrides, and no peer is known to have different ones.
+    pub(in crate::cluster) fn is_in_sync(&self) -> bool {
+        self.has_synced && self.mismatches.is_empty()
     }
 
     fn check_for_changes(&mut self, cx: &mut Context<'_>) {
@@ -233,7 +238,7 @@ impl OverrideProtocol {
         let local = self.overrides.digest();
         self.mismatches.retain(|peer, mismatch| {
             let resolved = local.matches(mismatch.remote);
-            self.synced |= resolved;
+            self.has_synced |= resolved;
             !resolved && cx.members.is_active(*peer)
         });
         let progressed = |mismatch: &Mismatch| mismatch.local.is_some_and(|then| then != local);
@@ -254,7 +259,7 @@ impl OverrideProtocol {
     /// Pulls from random peers until this node has the same overrides as one of them. The pulls
     /// back off because the peers may run a version without overrides.
     fn pull_at_startup(&mut self, cx: &mut Context<'_>) {
-        if self.synced || self.pulled_within(cx, self.startup_backoff) {
+        if self.has_synced || self.pulled_within(cx, self.startup_backoff) {
             return;
         }
         if let Some(&peer) = cx.peers().choose(cx.rng) {
