@@ -16,7 +16,7 @@ use super::tick::REFUSED_FOR;
 use super::{GossipMachine, Output};
 use crate::base::{Actor, time};
 use crate::cluster::membership::driver::Driver;
-use crate::cluster::membership::identity::{FURTHEST_AHEAD, Identity};
+use crate::cluster::membership::identity::{Identity, max_generation};
 use crate::cluster::transport::budget::Priority;
 use crate::cluster::wire::Kind;
 use crate::cluster::wire::records::{OtherTime, Record};
@@ -30,11 +30,6 @@ const LOG_EVERY: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_secs(300);
 /// Most nodes that are remembered for that.
 const MOST: usize = 256;
-
-/// The latest generation that is accepted when it is `unix_ms`.
-pub(super) fn furthest(unix_ms: u64) -> u64 {
-    unix_ms.saturating_add(FURTHEST_AHEAD.as_millis() as u64)
-}
 
 /// Milliseconds since 1970, carried on by the monotonic clock from when they were last read.
 #[derive(Debug)]
@@ -84,8 +79,8 @@ impl GossipMachine {
     pub(super) fn set_clock(&mut self, now: Instant, unix_ms: u64) {
         if unix_ms.abs_diff(self.unix_ms(now)) >= STEP_MS {
             let before = time::rfc3339(self.unix_ms(now));
-            tracing::info!(%before, now = %time::rfc3339(unix_ms), "the clock was set");
-            self.tickets.set_clock(unix_ms, self.setup.ticket_span, &self.deps.tickets.current());
+            tracing::info!(%before, now = %time::rfc3339(unix_ms), "the system clock was changed");
+            self.protocols.tickets.set_clock(unix_ms);
             self.clock.set = true;
             self.clock.distrusted.clear();
         }
@@ -102,12 +97,13 @@ impl GossipMachine {
             return;
         }
         self.clock.set = false;
-        if own.generation <= furthest(unix_ms) {
+        if own.generation <= max_generation(unix_ms) {
             return;
         }
         tracing::warn!(
             started = %time::rfc3339(own.generation), now = %time::rfc3339(unix_ms),
-            "this node started by a wrong clock, for which no peer lets it in; it asks anew by the right one"
+            "peers reject this node because its clock was wrong at startup; rejoining with \
+             the corrected time"
         );
         self.fault = None;
         self.forget_generation();
@@ -132,7 +128,8 @@ impl GossipMachine {
             tracing::warn!(
                 node = name, address = %joiner.address,
                 started = %time::rfc3339(joiner.generation), now = %time::rfc3339(unix_ms),
-                "a node is not let in, for by its clock it started more than a day from now: set its clock, or ours"
+                "rejected a node whose start time is more than a day in the future; correct its \
+                 clock or this node's clock"
             );
         }
         self.distrust(now, joiner.actor);
@@ -147,13 +144,13 @@ impl GossipMachine {
     /// Handles a refusal for this node's generation.
     pub(super) fn receive_other_time(&mut self, now: Instant, other: &OtherTime) {
         let own = self.driver.identity();
-        let accepted = own.generation <= furthest(other.unix_ms);
+        let accepted = own.generation <= max_generation(other.unix_ms);
         if other.to != own.actor || accepted || self.driver.active() > 0 {
             return;
         }
         let fault = format!(
-            "the clock: this node started at {}, and to the node `{}` it is {}; set the wrong clock, and this \
-             node joins",
+            "clock mismatch: this node started at {}, but the time on node `{}` is {}; \
+             correct the wrong clock and this node will join",
             time::rfc3339(own.generation),
             other.by,
             time::rfc3339(other.unix_ms),
@@ -169,7 +166,8 @@ impl GossipMachine {
                 tracing::warn!(
                     address = %other.address, started = %time::rfc3339(other.generation),
                     now = %time::rfc3339(self.unix_ms(now)),
-                    "a node is not let in, for by its clock it started more than a day from now: set its clock, or ours"
+                    "rejected a node whose start time is more than a day in the future; correct its \
+                     clock or this node's clock"
                 );
             }
             return;
@@ -181,8 +179,9 @@ impl GossipMachine {
     /// Why this node, which has no peers, and `other` do not form a cluster.
     fn wrong_clock(&self, now: Instant, other: Identity) -> String {
         format!(
-            "the clock: the node at {} started at {}, and here it is {}; set the wrong clock, and the nodes join; \
-             if it was set already, restart that node",
+            "clock mismatch: the node at {} started at {}, but the local time is {}; \
+             correct the wrong clock and the nodes will join; if it has already been \
+             corrected, restart that node",
             other.address,
             time::rfc3339(other.generation),
             time::rfc3339(self.unix_ms(now)),

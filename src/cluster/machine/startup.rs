@@ -18,7 +18,7 @@ impl GossipMachine {
     /// Returns how far this node has synchronized with its peers.
     pub fn startup_sync(&self) -> StartupSync {
         let expects_peers = self.setup.seeds || self.remembered() > 0;
-        if self.override_sync.is_in_sync() {
+        if self.protocols.overrides.is_in_sync() {
             StartupSync::Complete
         } else if self.peer_reachable {
             StartupSync::Fetching

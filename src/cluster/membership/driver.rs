@@ -14,7 +14,7 @@ use super::awareness::LocalHealth;
 use super::broadcasts::{BroadcastFilter, Inbox};
 use super::codec::{Observed, SwimCodec, updates};
 use super::hearsay::Hearsay;
-use super::identity::{FURTHEST_AHEAD, Identity};
+use super::identity::{Identity, max_generation};
 use super::round_trips::Stopwatch;
 use super::timers::Timers;
 use crate::base::Actor;
@@ -109,11 +109,6 @@ impl foca::Runtime<Identity> for &mut FocaEffects {
     }
 }
 
-/// The highest generation that may be honest.
-fn ceiling(unix_ms: u64) -> u64 {
-    unix_ms.saturating_add(FURTHEST_AHEAD.as_millis() as u64)
-}
-
 impl Driver {
     /// Driver for the node `identity`, as yet alone.
     pub fn new(identity: Identity, profile: Profile, rng: StdRng) -> Self {
@@ -179,7 +174,7 @@ impl Driver {
         let doubted = self.doubt_deaths(now, sender, payload);
         {
             let mut observed = self.observed.lock();
-            observed.ceiling = ceiling(unix_ms);
+            observed.ceiling = max_generation(unix_ms);
             observed.above_ceiling = None;
             observed.sender = Some(sender);
             observed.doubted = doubted;
@@ -289,7 +284,7 @@ impl Driver {
     /// Merges members as a peer sees them. They are not broadcast: all nodes compare their members
     /// with each other.
     pub fn merge_members(&mut self, now: Instant, unix_ms: u64, members: Vec<Member<Identity>>) {
-        self.observed.lock().ceiling = ceiling(unix_ms);
+        self.observed.lock().ceiling = max_generation(unix_ms);
         let codec = SwimCodec(Arc::clone(&self.observed));
         let room = MOST_MEMBERS.saturating_sub(self.membership().len());
         let known: HashSet<SocketAddr> = self.membership().map(|m| m.id().address).collect();
@@ -303,7 +298,7 @@ impl Driver {
         });
         self.effects.now = Some(now);
         if let Err(error) = self.foca.apply_many(wanted.into_iter(), false, &mut self.effects) {
-            tracing::debug!(target: LOG, %error, "cannot take over a view");
+            tracing::debug!(target: LOG, %error, "cannot merge a peer's member list");
         }
         self.effects.changed = true;
         self.apply_effects(now);
@@ -371,7 +366,7 @@ impl Driver {
                 }
             }
             if let Err(error) = self.foca.handle_timer(due.timer, &mut self.effects) {
-                tracing::debug!(target: LOG, %error, "a membership timer failed");
+                tracing::debug!(target: LOG, %error, "membership timer failed");
             }
             self.apply_effects(now);
         }
@@ -403,14 +398,14 @@ impl Driver {
     pub fn announce_to(&mut self, now: Instant, peer: Identity) {
         self.effects.now = Some(now);
         if let Err(error) = self.foca.announce(peer, &mut self.effects) {
-            tracing::debug!(target: LOG, %error, "cannot announce");
+            tracing::debug!(target: LOG, %error, "cannot announce this node to a peer");
         }
     }
 
     /// Broadcasts `item` to all members.
     pub fn broadcast(&mut self, item: &[u8]) {
         if let Err(error) = self.foca.add_broadcast(item) {
-            tracing::debug!(target: LOG, %error, "an item cannot be spread");
+            tracing::debug!(target: LOG, %error, "cannot queue a broadcast");
         }
     }
 
@@ -418,7 +413,7 @@ impl Driver {
     pub fn gossip(&mut self, now: Instant) {
         self.effects.now = Some(now);
         if let Err(error) = self.foca.gossip(&mut self.effects) {
-            tracing::debug!(target: LOG, %error, "cannot gossip");
+            tracing::debug!(target: LOG, %error, "cannot send membership gossip");
         }
     }
 
@@ -426,7 +421,7 @@ impl Driver {
     pub fn leave(&mut self, now: Instant) {
         self.effects.now = Some(now);
         if let Err(error) = self.foca.leave_cluster(&mut self.effects) {
-            tracing::debug!(target: LOG, %error, "cannot leave");
+            tracing::debug!(target: LOG, %error, "cannot leave the cluster");
         }
         self.effects.changed = true;
         self.left = true;
@@ -437,7 +432,7 @@ impl Driver {
         self.effects.now = Some(now);
         self.observed.lock().own = (identity.actor, identity.address);
         if let Err(error) = self.foca.change_identity(identity, &mut self.effects) {
-            tracing::debug!(target: LOG, %error, "cannot change the identity");
+            tracing::debug!(target: LOG, %error, "cannot change this node's identity");
         }
         self.apply_effects(now);
     }
@@ -472,7 +467,7 @@ impl Driver {
     fn apply_effects(&mut self, now: Instant) {
         // Under a new identity foca is at rest until something is applied, and sends no probes.
         if let Err(error) = self.foca.apply_many(std::iter::empty(), false, &mut self.effects) {
-            tracing::debug!(target: LOG, %error, "cannot go on");
+            tracing::debug!(target: LOG, %error, "cannot resume probing");
         }
         for failed in std::mem::take(&mut self.effects.failed_probes) {
             self.health.probe_failed(now, failed.actor);

@@ -23,10 +23,11 @@
 
 pub mod borrower;
 pub mod lender;
-pub mod max_min;
-pub mod unresponsive;
+mod protocol;
 
 use std::time::Duration;
+
+pub(super) use self::protocol::PermitProtocol;
 
 /// A failed node's permits stay lent for so long: it may only be cut off, and serve on.
 pub const HOLD: Duration = Duration::from_secs(5);

@@ -163,6 +163,11 @@ fn each_thing_that_is_wrong_is_found_alone_with_its_command() {
             "memory",
             "docker update --memory 200 --memory-swap 200 ab12",
         ),
+        (
+            |f| node(f).status.gossip.as_mut().unwrap().label = Some("default".to_owned()),
+            "cluster_label",
+            "tidegate keys generate --file cluster.keys",
+        ),
         (|f| f.process.swapped = Some(GIB), "swap", "swapoff -a; swapon -a"),
         (
             |f| f.process.throttled = Some((1000, 300)),
