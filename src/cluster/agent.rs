@@ -2,6 +2,7 @@
 //! knows neither.
 
 mod event_loop;
+mod usage_saver;
 
 use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
@@ -25,6 +26,7 @@ use super::calls::PeerAnswer;
 use super::deps::ClusterDeps;
 use super::interfaces::own_address_towards;
 use super::limits::owner_client::{AgentClock, QueuedRequest};
+use super::limits::usage_store::UsageStore;
 use super::machine::{GossipMachine, MachineDeps, Setup};
 use super::membership::roster::MemberView;
 use super::plan::SyncAt;
@@ -39,6 +41,8 @@ const LOG: &str = "tidegate::cluster::shell";
 
 /// Receive buffer of the socket, in bytes.
 pub const RECEIVE_BUFFER: usize = 1 << 20;
+/// Maximum time that a leaving node spends copying rate limit usage to its peers.
+pub(super) const MAX_HANDOVER: Duration = Duration::from_secs(20);
 
 /// A command to the agent.
 pub(super) enum AgentCommand {
@@ -74,6 +78,7 @@ pub(super) struct Agent {
     /// The state as last kept: an agent that starts anew begins with it.
     pub(super) state: Mutex<State>,
     pub(super) state_writer: Option<StateWriter>,
+    pub(super) usage_store: Option<UsageStore>,
 }
 
 /// Runs the agent until its channel of commands closes. A panic inside is survived: a new boot
@@ -184,7 +189,11 @@ impl Agent {
             random: tickets::system_random(),
             way_to: Arc::new(own_address_towards),
         };
-        Ok(GossipMachine::new(setup, deps, time::now()))
+        let mut machine = GossipMachine::new(setup, deps, time::now());
+        if let Some(store) = &self.usage_store {
+            store.load(|bytes| machine.restore_usage(time::now(), bytes));
+        }
+        Ok(machine)
     }
 }
 

@@ -14,7 +14,7 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;
 
 use self::votes::PeerVotes;
-use super::agent::AgentCommand;
+use super::agent::{AgentCommand, MAX_HANDOVER};
 use super::calls::{ANSWER_TIMEOUT, MOST_QUESTION, NoAnswer, PeerAnswer};
 use super::limits::owner_client::{AgentClock, RequestQueue};
 use super::machine::{AbsentPeer, StartupSync};
@@ -210,8 +210,9 @@ impl Cluster {
     pub async fn leave(&self) {
         let (sender, done) = oneshot::channel();
         self.send(AgentCommand::Leave(sender));
-        // An error means that the agent has ended: then this node has left as well.
-        let _ = done.await;
+        // An error means that the agent has ended, so this node has left as well. The timeout covers
+        // a disk that does not complete the last write of the usage file.
+        let _ = timeout(MAX_HANDOVER + Duration::from_secs(5), done).await;
     }
 
     fn send(&self, command: AgentCommand) {

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 pub use self::awaited::AwaitedRequest;
-pub use self::identity::load_limits;
+pub use self::identity::{PreviousLimits, load_limits};
 pub use self::limit::{RequestLimit, RequestLimitPlan};
 pub use self::refused::ShadowRefusals;
 use super::limiter::table::TableKey;

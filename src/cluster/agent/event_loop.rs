@@ -12,23 +12,24 @@ use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::sync::oneshot;
 use tokio::time::sleep_until;
 
-use super::{Agent, AgentCommand, LOG};
+use super::usage_saver::UsageSaver;
+use super::{Agent, AgentCommand, LOG, MAX_HANDOVER};
 use crate::base::time;
 use crate::cluster::advertise::towards;
 use crate::cluster::calls::PeerAnswer;
 use crate::cluster::interfaces::source_towards;
 use crate::cluster::limits::owner_client::QueuedRequest;
 use crate::cluster::limits::requests::RequestId;
-use crate::cluster::machine::{CallId, GossipMachine, Input, Output, StreamEvent};
+use crate::cluster::machine::{CallId, GossipMachine, Input, Output, StartupSync, StreamEvent};
 use crate::cluster::seeds::{LONGEST_RESOLVE, RESOLVE_TIMEOUT, Seeds, resolve};
 use crate::cluster::status::PublishedVotes;
 use crate::cluster::transport::keyring::Keyring;
 use crate::cluster::transport::push_pull::StreamId;
 use crate::cluster::transport::streams::{SocketEvent, Streams};
 use crate::cluster::wire::MAX_DATAGRAM;
-use crate::traffic::OwnerReply;
+use crate::traffic::{OwnerReply, OwnerRequest};
 
-/// Longest time that a node which leaves takes to send what its peers need for limits.
+/// A leaving node abandons its handover after this long without progress.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Datagrams, or requests, read before anything else gets its turn.
 const BATCH: usize = 64;
@@ -54,9 +55,10 @@ pub(super) struct AgentLoop<'a> {
     guessed: bool,
     digest: Arc<String>,
     ring: Option<Arc<Keyring>>,
-    open_requests: HashMap<RequestId, oneshot::Sender<OwnerReply>>,
+    open_requests: HashMap<RequestId, QueuedRequest>,
+    usage_saver: Option<UsageSaver<'a>>,
     last_request: u64,
-    /// While this node is about to leave: at the latest then, and where to report that it has left.
+    /// While this node is about to leave: when it started to, and where to report that it has left.
     leaving: Option<(Instant, oneshot::Sender<()>)>,
     metrics_due: Instant,
 }
@@ -101,6 +103,10 @@ impl<'a> AgentLoop<'a> {
             digest: agent.deps.config_digest.load_full(),
             ring: agent.status.ring.lock().clone(),
             open_requests: HashMap::new(),
+            usage_saver: agent
+                .usage_store
+                .as_ref()
+                .map(|store| UsageSaver::new(store, &*agent.deps.usage, time::now())),
             last_request: 0,
             leaving: None,
             metrics_due: time::now(),
@@ -125,7 +131,11 @@ impl<'a> AgentLoop<'a> {
             self.apply_outputs();
             self.publish();
             self.leave();
-            let timeout = self.machine.poll_timeout();
+            let mut timeout = self.machine.poll_timeout();
+            if let Some(saver) = &mut self.usage_saver {
+                saver.poll(time::now(), &self.machine);
+                timeout = timeout.min(saver.due());
+            }
             let action = tokio::select! {
                 command = commands.recv() => Action::Command(command),
                 _ = self.socket.readable() => Action::Readable,
@@ -169,7 +179,7 @@ impl<'a> AgentLoop<'a> {
                 Action::Command(Some(AgentCommand::Leave(sender))) => {
                     let now = time::now();
                     self.machine.handle(now, Input::Leaving);
-                    self.leaving = Some((now + LEAVE_TIMEOUT, sender));
+                    self.leaving = Some((now, sender));
                 }
             }
         }
@@ -178,11 +188,18 @@ impl<'a> AgentLoop<'a> {
     /// Leaves, once the peers have received what this node knew.
     fn leave(&mut self) {
         let now = time::now();
-        let ready = |(until, _): &mut _| self.machine.limits_synced() || now >= *until;
+        let ready = |(since, _): &mut (Instant, _)| {
+            let progress = self.machine.limit_sync().last_handover_progress();
+            let stuck = now >= progress.unwrap_or(*since).max(*since) + LEAVE_TIMEOUT;
+            self.machine.limits_synced() || stuck || now >= *since + MAX_HANDOVER
+        };
         if let Some((_, sender)) = self.leaving.take_if(ready) {
             self.machine.handle(now, Input::Leave);
             self.apply_outputs();
-            let _ = sender.send(());
+            match self.usage_saver.take() {
+                Some(saver) => saver.finish(now, &self.machine, sender),
+                None => _ = sender.send(()),
+            }
         }
     }
 
@@ -218,7 +235,7 @@ impl<'a> AgentLoop<'a> {
         for (request, sender) in std::iter::once(first).chain(more).take(BATCH) {
             self.last_request += 1;
             let id = RequestId(self.last_request);
-            self.open_requests.insert(id, sender);
+            self.open_requests.insert(id, (request, sender));
             self.machine.handle(time::now(), Input::Request { id, request });
         }
     }
@@ -261,9 +278,11 @@ impl<'a> AgentLoop<'a> {
                 Output::Members => members = true,
                 Output::Votes => votes = true,
                 Output::Reply { id, reply } => {
-                    if let Some(sender) = self.open_requests.remove(&id) {
-                        // An error: the connection has gone meanwhile.
-                        let _ = sender.send(reply);
+                    let Some((request, sender)) = self.open_requests.remove(&id) else { continue };
+                    if let (Err(OwnerReply::Granted { .. }), OwnerRequest::Token(report)) =
+                        (sender.send(reply), request)
+                    {
+                        self.machine.release_token(time::now(), report);
                     }
                 }
                 Output::Question { stream, question } => self.ask_node(stream, question),
@@ -349,7 +368,10 @@ impl<'a> AgentLoop<'a> {
         let now = time::now();
         status.ran.store(status.age_ms(), Ordering::Relaxed);
         self.agent.clock.record_run(self.machine.request_timeout());
-        *status.startup_sync.lock() = self.machine.startup_sync();
+        *status.startup_sync.lock() = match self.machine.startup_sync() {
+            StartupSync::Complete if !self.machine.limit_sync().is_ready() => StartupSync::Fetching,
+            progress => progress,
+        };
         if now < self.metrics_due {
             return;
         }

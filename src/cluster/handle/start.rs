@@ -17,6 +17,7 @@ use crate::cluster::agent::{Agent, AgentCommand, random, run};
 use crate::cluster::calls::MOST_CALLS;
 use crate::cluster::deps::ClusterDeps;
 use crate::cluster::limits::owner_client::RequestQueue;
+use crate::cluster::limits::usage_store::UsageStore;
 use crate::cluster::overrides::Overrides;
 use crate::cluster::plan::{ClusterPlan, SyncAt};
 use crate::cluster::state::{State, StateDir, StateWriter};
@@ -44,6 +45,9 @@ impl Cluster {
         let sync = SyncAt::new(sync_bound, bound);
 
         let (node, state, state_writer) = load_state(&plan, &deps.overrides)?;
+        let start_store = |dir| UsageStore::start(dir, Arc::clone(&deps.usage));
+        let usage_store =
+            plan.state_dir.as_deref().map(start_store).transpose().map_err(ClusterError::Thread)?;
 
         let began = time::now();
         let (members_publisher, members) = publish_and_view(Vec::new());
@@ -96,6 +100,7 @@ impl Cluster {
             node,
             state: Mutex::new(state),
             state_writer,
+            usage_store,
         };
         let thread = std::thread::Builder::new()
             .name("gossip".to_owned())

@@ -174,7 +174,8 @@ impl Claim {
 
     /// Records that a request failed. `node` may have reserved everything that the row asked for.
     pub(super) fn record_failure(&mut self, node: Actor, seq: u32) {
-        if let Some((replica, InFlight { row, .. })) = take_in_flight(&mut self.replicas, node, seq) {
+        if let Some((replica, InFlight { row, .. })) = take_in_flight(&mut self.replicas, node, seq)
+        {
             replica.reserved = replica.reserved.max(row.held + row.wanted);
         }
     }
@@ -245,7 +246,8 @@ impl Claim {
         for node in nodes() {
             if self.replicas.iter().all(|replica| replica.node != node) {
                 let admitted = self.replicated;
-                let replica = Replica { node, admitted, reserved: 0, updated_at: now, in_flight: None };
+                let replica =
+                    Replica { node, admitted, reserved: 0, updated_at: now, in_flight: None };
                 self.replicas.push(replica);
             }
         }

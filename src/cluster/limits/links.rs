@@ -226,7 +226,8 @@ impl Links {
 
     /// When [`Links::poll`] has work to do.
     pub(super) fn due(&self) -> Option<Instant> {
-        let times = |link: &Link| link.retransmissions().map(|(_, at)| at).chain(link.deadline()).min();
+        let times =
+            |link: &Link| link.retransmissions().map(|(_, at)| at).chain(link.deadline()).min();
         self.peers.values().filter_map(times).min()
     }
 

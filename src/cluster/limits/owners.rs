@@ -44,7 +44,8 @@ impl Owners {
 
     /// A digest that is equal on nodes which have the same members and kind of placement.
     pub fn digest(&self) -> u32 {
-        let members = self.members.iter().map(|member| mix(member.node.0 ^ mix(member.boot.bits())));
+        let members =
+            self.members.iter().map(|member| mix(member.node.0 ^ mix(member.boot.bits())));
         members.fold(u64::from(self.placement.is_empty()), u64::wrapping_add) as u32
     }
 
@@ -55,7 +56,10 @@ impl Owners {
         key: KeyHash,
         usable: impl Fn(Actor) -> bool,
     ) -> Option<Actor> {
-        self.scores(limit, key).filter(|(_, member)| usable(*member)).max().map(|(_, member)| member)
+        self.scores(limit, key)
+            .filter(|(_, member)| usable(*member))
+            .max()
+            .map(|(_, member)| member)
     }
 
     fn scores(&self, limit: LimitId, key: KeyHash) -> impl Iterator<Item = (u64, Actor)> {

@@ -114,7 +114,10 @@ mod tests {
         reservations.set(KEY, holder, claim);
         assert_eq!(reservations.duplicate(KEY, holder, u32::MAX), Some(2));
         assert_eq!(reservations.duplicate(KEY, holder, 0), None, "sequence numbers wrap");
-        assert_eq!((reservations.reserved(KEY, None), reservations.reserved(KEY, Some(holder))), (2, 0));
+        assert_eq!(
+            (reservations.reserved(KEY, None), reservations.reserved(KEY, Some(holder))),
+            (2, 0)
+        );
 
         reservations.set(KEY, holder, Reservation { seq: 0, tokens: 0, granted: 0, ..claim });
         assert_eq!(reservations.duplicate(KEY, holder, u32::MAX), Some(0));

@@ -9,39 +9,56 @@
 //!                          └─▶ the backup's table, without an answer
 //! ```
 //!
+//! The diagram shows optimistic limits. Exact limits reserve tokens instead (`claims`, `grants`).
+//!
 //! Reports are cumulative, so losing, doubling or reordering them harms nothing. An owner that does
 //! not answer gets the report again; meanwhile what the others take is assumed; then the backup
 //! answers instead, for a while, and the owner gets reports without an answer, lest it miss the use
 //! of a key that other nodes ask it for. A limit that this node does not have is counted as the
 //! reporter has it, so that nodes whose files differ still agree.
 
+mod catalog;
+mod catch_up;
+mod claims;
+mod exchange;
+mod grants;
 mod handover;
+mod legacy;
 mod levels;
 mod limit_tables;
 mod outbox;
+mod records;
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use self::catch_up::CatchUp;
+use self::claims::Claims;
 use self::handover::Handover;
+use self::legacy::LegacyRequest;
 use self::levels::ReportSource;
 use self::limit_tables::{ForeignLimits, LimitTable};
 use self::outbox::{Outbox, PeerQueue};
+pub use self::records::Snapshot;
+use super::links::Links;
 use super::newcomers::Newcomers;
 use super::owner_link::OwnerLink;
 use super::owner_table::{KeySlot, TableTime};
 use super::owners::{KeyOwners, Owners};
 use super::reporters::Reporters;
+use super::requests::RequestId;
+use super::reservations::Reservations;
 use crate::base::{Actor, KeyHash, LimitId};
 use crate::cluster::wire::limits::{
-    Counts, Levels as LevelRows, LowKeyRow, LowKeys, MOST_LOW_KEYS, MOST_REPORTS, ReportRow,
-    Reports,
+    Levels as LevelRows, LowKeyRow, LowKeys, MOST_LOW_KEYS, MOST_REPORTS, ReportRow, Reports,
 };
 use crate::crdt::CounterReport;
+use crate::traffic::cluster_api::LimitCatalog;
 use crate::traffic::limiter::meter::Meter;
 use crate::traffic::limiter::ticks::ticks;
-use crate::traffic::{LevelSink, LevelUpdate, OwnerReply, UsageReport, UsageSource};
+use crate::traffic::{LevelSink, LevelUpdate, UsageReport, UsageSource};
 
 /// Every changed key is reported at least this often (the design's T).
 pub const INTERVAL: Duration = Duration::from_millis(200);
@@ -85,8 +102,22 @@ pub struct LimitSync {
     handover: Handover,
     tables: BTreeMap<LimitId, LimitTable>,
     foreign: ForeignLimits,
-    /// Actors that may report again, members that failed included.
-    known: BTreeSet<Actor>,
+    /// The node's limits, once they are loaded.
+    catalog: Option<Arc<LimitCatalog>>,
+    /// Whether a legacy peer was running when the placement of keys was last chosen.
+    placed_for_legacy: Option<bool>,
+    /// Links of the usage protocol.
+    peers: Links,
+    claims: Claims,
+    legacy_requests: BTreeMap<RequestId, LegacyRequest>,
+    reservations: Reservations,
+    catch_up: CatchUp,
+    last_run: Instant,
+    /// When the datagrams sent so far would have been sent at the sustained rate.
+    paced_until: Instant,
+    /// The largest send budget seen, in bytes. Handover uses only the upper half of it.
+    full_budget: usize,
+    changes: u64,
     reporters: Reporters,
     links: BTreeMap<Actor, OwnerLink>,
     seq: u32,
@@ -123,7 +154,17 @@ impl LimitSync {
             handover: Handover::default(),
             tables: BTreeMap::new(),
             foreign: ForeignLimits::default(),
-            known: BTreeSet::from([own]),
+            catalog: None,
+            placed_for_legacy: None,
+            peers: Links::new(own, now),
+            claims: Claims::default(),
+            legacy_requests: BTreeMap::new(),
+            reservations: Reservations::default(),
+            catch_up: CatchUp::default(),
+            last_run: now,
+            paced_until: now,
+            full_budget: 0,
+            changes: 0,
             reporters: Reporters::default(),
             links: BTreeMap::new(),
             seq: 0,
@@ -144,7 +185,9 @@ impl LimitSync {
     /// When to poll next.
     pub fn due(&self) -> Instant {
         let queued = self.queued.values().filter(|queued| !queued.records.is_empty());
-        queued.map(|queued| queued.next).fold(self.next_poll, Instant::min)
+        let legacy = self.legacy_requests.values().next().map(|request| request.deadline);
+        let others = queued.map(|queued| queued.next).chain(legacy).chain(self.exchange_due());
+        others.fold(self.next_poll, Instant::min)
     }
 
     /// Something is urgent: the next poll comes as soon as polls may come.
@@ -155,31 +198,30 @@ impl LimitSync {
     /// Sets the members that share the limits, with their generations; this node included, unless
     /// it leaves.
     pub fn set_members(&mut self, now: Instant, members: &[(Actor, u64)], levels: &dyn LevelSink) {
-        let owners = Owners::new(members.iter().map(|(actor, _)| *actor));
+        let owners = self.owners.with_members(members.iter().map(|(actor, _)| *actor));
         if owners == self.owners {
             return;
         }
         self.newcomers.set_members(now, members);
-        self.known.extend(members.iter().map(|(actor, _)| *actor));
-        let former = std::mem::replace(&mut self.owners, owners);
-        self.handover.begin(former, self.tables.keys().copied());
+        self.change_owners(now, owners);
         let there: BTreeSet<Actor> = self.owners.members().iter().copied().collect();
         self.links.retain(|peer, _| there.contains(peer));
         self.queued.retain(|peer, _| there.contains(peer));
         if !self.has_peers() {
             self.tables.keys().for_each(|limit| self.apply_own_levels(now, *limit, levels));
         }
-        self.send_all_now(now);
     }
 
-    /// Sets the actors that may still report: no others will.
-    pub fn set_known(&mut self, actors: impl Iterator<Item = Actor>) {
-        self.known = actors.collect();
+    fn change_owners(&mut self, now: Instant, owners: Owners) {
+        let former = std::mem::replace(&mut self.owners, owners);
+        self.handover.begin(former, self.tables.keys().copied());
+        self.catch_up.expect_all(now);
+        self.send_all_now(now);
     }
 
     /// Whether all use has been reported, and the owner tables handed over: this node may leave.
     pub fn has_sent_all(&self) -> bool {
-        !self.has_peers() || !self.behind && self.handover.is_done()
+        !self.has_peers() || !self.behind && self.handover.is_done() && self.claims.is_empty()
     }
 
     /// Makes a poll due that reports all use not reported yet.
@@ -214,6 +256,10 @@ impl LimitSync {
             self.links.values_mut().for_each(|link| link.discount_stall(late));
         }
         self.last_poll = now;
+        self.full_budget = self.full_budget.max(bytes);
+        self.detect_stall(now);
+        self.expire_reservations(now, levels);
+        self.forget_fetches(now);
         let all = now >= self.next_interval;
         let mut more = false;
         if bytes > 0 {
@@ -226,9 +272,9 @@ impl LimitSync {
                 self.route(now, report, levels);
             }
             self.drained = drained;
-            if !more && self.has_peers() {
+            if !more {
                 // So that the send budget never runs so low that reports have to wait.
-                self.hand_over(now, levels, bytes / 8);
+                self.hand_over(now, levels, bytes.saturating_sub(self.full_budget / 2) / 2);
             }
         }
         self.behind = more || bytes == 0;
@@ -242,35 +288,10 @@ impl LimitSync {
         }
         let busy = self.last_traffic.is_some_and(|at| now.duration_since(at) < QUIET_AFTER)
             || self.links.values().any(OwnerLink::waiting)
-            || (self.handover.busy() && self.has_peers());
+            || !self.handover.is_done()
+            || self.reservations.iter().next().is_some();
         self.next_poll = now + if busy { BUSY } else { self.interval };
         more
-    }
-
-    /// Grants or refuses `from` a token of a key that this node owns; `None` when there is no room
-    /// for the key.
-    pub fn grant(
-        &mut self,
-        now: Instant,
-        from: Actor,
-        (limit, reported): (LimitId, Option<Counts>),
-        row: ReportRow,
-        levels: &dyn LevelSink,
-    ) -> Option<OwnerReply> {
-        let meter = self.limit_table(now, limit, reported, levels)?;
-        let table_time = self.table_time(now);
-        let reporter = self.reporters.number(now, from)?;
-        let counter = CounterReport { total: row.total, tenure: row.tenure, recent: row.recent };
-        let key = KeyHash(u64::from_be_bytes(row.key));
-        let keys = &mut self.tables.get_mut(&limit)?.keys;
-        let (granted, level) =
-            keys.grant(table_time, &meter, (key, reporter), counter, row.level)?;
-        Some(if granted { OwnerReply::Granted { level } } else { OwnerReply::Refused { level } })
-    }
-
-    /// How a limit of this node counts, for an owner that may not have it.
-    pub fn counts(&self, limit: LimitId, levels: &dyn LevelSink) -> Option<Counts> {
-        levels.limit_spec(limit, self.began).map(|spec| spec.algorithm.into())
     }
 
     /// Receives reports of a peer.
@@ -281,7 +302,7 @@ impl LimitSync {
         reports: &Reports,
         levels: &dyn LevelSink,
     ) {
-        let limit = LimitId(reports.limit);
+        let limit = self.resolve(reports.limit);
         let Some(meter) = self.limit_table(now, limit, Some(reports.counts), levels) else {
             return;
         };
@@ -305,7 +326,7 @@ impl LimitSync {
         message: &LevelRows,
         levels: &dyn LevelSink,
     ) {
-        let limit = LimitId(message.limit);
+        let limit = self.resolve(message.limit);
         let keys: Vec<KeyHash> =
             message.rows.iter().map(|row| KeyHash(u64::from_be_bytes(row.key))).collect();
         if message.seq != 0
@@ -332,7 +353,7 @@ impl LimitSync {
         low_keys: &LowKeys,
         levels: &dyn LevelSink,
     ) {
-        let limit = LimitId(low_keys.limit);
+        let limit = self.resolve(low_keys.limit);
         for LowKeyRow { key, level } in low_keys.rows.iter().take(MOST_LOW_KEYS).copied() {
             let key = KeyHash(u64::from_be_bytes(key));
             if self.authority(now, limit, key) == Some(from) {
@@ -368,7 +389,7 @@ impl LimitSync {
 
     /// The usual time from a report to its answer, of the slowest owner; zero until there was one.
     pub fn rtt(&self) -> Duration {
-        self.links.values().map(OwnerLink::rtt).max().unwrap_or_default()
+        self.links.values().map(OwnerLink::rtt).fold(self.peers.slowest_rtt(), Duration::max)
     }
 
     /// The node that answers for a key at present: its primary, or the backup while that does not

@@ -106,7 +106,8 @@ pub fn read(
     while let Some((table, tail)) = rest.split_first() {
         let (saved_ms, tail) = tail.split_first_chunk::<8>().ok_or(Corrupt)?;
         let (length, tail) = tail.split_first_chunk::<2>().ok_or(Corrupt)?;
-        let (body, tail) = tail.split_at_checked(u16::from_be_bytes(*length).into()).ok_or(Corrupt)?;
+        let (body, tail) =
+            tail.split_at_checked(u16::from_be_bytes(*length).into()).ok_or(Corrupt)?;
         rest = tail;
         let known = [Table::Owned, Table::Local].into_iter().find(|known| *known as u8 == *table);
         let Some(table) = known else { continue };
@@ -152,7 +153,10 @@ mod tests {
         for (algorithm, seconds_left) in [(bucket, 0), (window, 60)] {
             let (window_left, used) = (Duration::from_secs(seconds_left), vec![(KeyHash(7), 10.0)]);
             let at = time::now();
-            file.push_local(SAVED_MS, &SavedBuckets { limit: LimitId(1), algorithm, at, window_left, used });
+            file.push_local(
+                SAVED_MS,
+                &SavedBuckets { limit: LimitId(1), algorithm, at, window_left, used },
+            );
         }
         file.finish()
     }

@@ -4,7 +4,7 @@
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::{SyncSender, sync_channel};
 
 use tokio::sync::oneshot;
@@ -27,6 +27,7 @@ pub(in crate::cluster) struct UsageStore {
     path: PathBuf,
     jobs: SyncSender<Job>,
     unfinished: Arc<AtomicUsize>,
+    failing: Arc<AtomicBool>,
 }
 
 impl UsageStore {
@@ -35,24 +36,30 @@ impl UsageStore {
         // There is room for the final save behind a periodic one.
         let (jobs, queue) = sync_channel::<Job>(2);
         let unfinished = Arc::new(AtomicUsize::new(0));
-        let store = UsageStore { path: dir.join(FILE), jobs, unfinished: Arc::clone(&unfinished) };
+        let failing = Arc::new(AtomicBool::new(false));
+        let store = UsageStore {
+            path: dir.join(FILE),
+            jobs,
+            unfinished: Arc::clone(&unfinished),
+            failing: Arc::clone(&failing),
+        };
         let (path, temporary) = (dir.join(FILE), dir.join(TEMPORARY));
         std::thread::Builder::new().name("usage writer".to_owned()).spawn(move || {
-            let mut failing = false;
             for (mut file, done) in queue {
                 let unix_ms = time::unix_ms();
                 usage.save_buckets(time::now(), &mut |saved| file.push_local(unix_ms, &saved));
-                let written = whole_file::replace_by(&temporary, &path, &file.finish(), Access::PRIVATE);
+                let written =
+                    whole_file::replace_by(&temporary, &path, &file.finish(), Access::PRIVATE);
                 let path = path.display();
+                let was_failing = failing.swap(written.is_err(), Ordering::Relaxed);
                 match &written {
-                    Err(error) if !failing => tracing::warn!(
+                    Err(error) if !was_failing => tracing::warn!(
                         %path, %error,
                         "cannot save rate limit usage; quotas will reset if all nodes stop"
                     ),
-                    Ok(()) if failing => tracing::info!(%path, "saving rate limit usage again"),
+                    Ok(()) if was_failing => tracing::info!(%path, "saving rate limit usage again"),
                     _ => {}
                 }
-                failing = written.is_err();
                 unfinished.fetch_sub(1, Ordering::Relaxed);
                 done.map(|done| done.send(()));
             }
@@ -82,6 +89,11 @@ impl UsageStore {
         self.unfinished.load(Ordering::Relaxed) > 0
     }
 
+    /// Whether the last write failed.
+    pub(in crate::cluster) fn is_failing(&self) -> bool {
+        self.failing.load(Ordering::Relaxed)
+    }
+
     /// Writes `file` in the background. `done` is notified afterward, or dropped if the writer is stuck.
     pub(in crate::cluster) fn save(&self, file: UsageFile, done: Option<oneshot::Sender<()>>) {
         self.unfinished.fetch_add(1, Ordering::Relaxed);
@@ -92,9 +104,8 @@ impl UsageStore {
 
     fn read(&self) -> io::Result<Vec<u8>> {
         let mut file = file::open(&self.path)?;
-        let metadata = file.metadata()?;
-        if !metadata.is_file() || metadata.len() > MAX_SIZE {
-            return Err(io::Error::other("not a regular file of at most 2 GiB"));
+        if file.metadata()?.len() > MAX_SIZE {
+            return Err(io::Error::other("the file is larger than 2 GiB"));
         }
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes)?;

@@ -83,8 +83,6 @@ pub struct GossipMachine {
     rejoin: RejoinSchedule,
     limit_sync: LimitSync,
     requests: PendingRequests,
-    /// Tokens requested from other nodes: the owner, and when.
-    token_requests: HashMap<RequestId, (Actor, Instant)>,
     protocols: protocols::Protocols,
     /// The earliest deadline that a protocol returned when it was last polled.
     protocol_deadline: Option<Instant>,
@@ -158,7 +156,6 @@ impl GossipMachine {
             rejoin: RejoinSchedule::new(now),
             limit_sync: LimitSync::new(setup.actor, now, setup.unix_ms, secret, setup.interval),
             requests: PendingRequests::default(),
-            token_requests: HashMap::new(),
             receive_budget: ReceiveBudget::new(now),
             traffic: DatagramCounts::default(),
             outputs: VecDeque::from([Output::Members]),

@@ -191,8 +191,17 @@ impl GossipMachine {
             Record::KeyRecords(records) => {
                 self.limit_sync.receive_key_records(now, &records, &*self.deps.levels);
             }
-            Record::TokenRequest(request) => self.receive_token_request(now, peer, request),
-            Record::TokenReply(reply) => self.receive_token_reply(now, peer, reply),
+            Record::TokenRequest(request) => {
+                self.limit_sync.receive_token_request(now, peer.actor, request, &*self.deps.levels);
+            }
+            Record::TokenReply(reply) => {
+                self.limit_sync.receive_token_reply(now, peer.actor, reply)
+            }
+            // A node that has left must not acknowledge usage, because it cannot pass it on.
+            Record::Usage(_) if self.left => {}
+            Record::Usage(message) => {
+                self.limit_sync.receive_usage(now, peer.actor, message, &*self.deps.levels);
+            }
             Record::LowKeys(low_keys) => {
                 self.limit_sync.receive_low_keys(now, peer.actor, &low_keys, &*self.deps.levels);
             }

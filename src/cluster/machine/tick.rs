@@ -168,8 +168,9 @@ impl GossipMachine {
             owners.push((own.actor, own.generation));
         }
         self.limit_sync.set_members(now, &owners, &*self.deps.levels);
-        let known = self.roster.rows().map(|row| row.identity.actor);
-        self.limit_sync.set_known(known.chain([own.actor]));
+        let running = self.roster.rows().filter(|row| row.state.active());
+        let running = running.map(|row| (row.identity.actor, row.last_contact.is_some()));
+        self.limit_sync.set_peers(now, &running.collect(), &*self.deps.levels);
     }
 
     fn read_inbox(&mut self) {
@@ -225,7 +226,12 @@ impl GossipMachine {
     /// Sends all pending messages of limits. Done last, when no other output is left, so that what
     /// came in together is answered together.
     pub(super) fn send_counters(&mut self, now: Instant) {
-        for (to, payload) in self.limit_sync.payloads(now) {
+        let MachineDeps { usage, levels, .. } = &self.deps;
+        let exchanged = self.limit_sync.run_exchange(now, &**usage, &**levels);
+        for (id, reply) in self.limit_sync.take_replies() {
+            self.reply(id, reply);
+        }
+        for (to, payload) in exchanged.into_iter().chain(self.limit_sync.payloads(now)) {
             if let Some(row) = self.roster.row(to) {
                 let to = row.identity;
                 self.send(now, Kind::Counters, to, &payload, Priority::Counters);

@@ -242,8 +242,10 @@ mod tests {
 
     #[test]
     fn the_largest_messages_fit_a_datagram_and_can_be_decoded() {
-        let row = ClaimRow { total: MAX, fresh: MAX, held: MAX, wanted: MAX, ..ClaimRow::default() };
-        let stores = [0, 1, RecordsBuilder::MAX_TOTALS as u64].map(full_records).map(Request::Store);
+        let row =
+            ClaimRow { total: MAX, fresh: MAX, held: MAX, wanted: MAX, ..ClaimRow::default() };
+        let stores =
+            [0, 1, RecordsBuilder::MAX_TOTALS as u64].map(full_records).map(Request::Store);
         for request in stores.into_iter().chain([Request::Claims(LIMIT, vec![row; MAX_CLAIMS])]) {
             let record = Record::Usage(UsageMessage {
                 relay: Some(Relay { from: actor(0), to: actor(1) }),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use crate::net::prefetch;
 use crate::proxy::http_plan::{HttpPlan, RouteAction, RoutePlan};
 use crate::proxy::{HttpFault, HttpRule, Route, RouteParts, Rule, RulePlan};
-use crate::traffic::request_limits::{RequestLimit, RequestLimitPlan, load_limits};
+use crate::traffic::request_limits::{PreviousLimits, RequestLimit, RequestLimitPlan, load_limits};
 use crate::traffic::{ClientPacers, ConnectionCaps, Rates};
 use crate::upstream::{Pool, PoolPlan};
 
@@ -65,7 +65,7 @@ pub(super) fn build(
 /// What the rule had before.
 struct Before<'a> {
     pools: HashMap<&'a str, &'a Arc<Pool>>,
-    limits: Vec<&'a Arc<RequestLimit>>,
+    limits: PreviousLimits<'a>,
     rule: Option<&'a HttpRule>,
     plan: Option<&'a RulePlan>,
 }

@@ -171,8 +171,9 @@ impl LockedKey<'_> {
             let ask = || Decision::Ask(OwnerRequest::Token(self.empty_report()));
             return if exact { ask() } else { Decision::Admit };
         };
-        let recently_denied =
-            || reports.denied_at != 0 && timestamp(now).wrapping_sub(reports.denied_at) < DENIAL_TTL;
+        let recently_denied = || {
+            reports.denied_at != 0 && timestamp(now).wrapping_sub(reports.denied_at) < DENIAL_TTL
+        };
         match meter.take(slot.used, now) {
             Err(early) if !exact || recently_denied() => {
                 Decision::Refuse { retry_after: duration(early) }

@@ -294,7 +294,14 @@ impl Bucket {
         let capacity = whole + (token * burst.fract()) as Ticks;
         let token = token as Ticks;
         let lowest = capacity + ticks_of(DEBT).max(token);
-        Bucket { burst, full_burst: burst, token, capacity, lowest, leak: (LONGEST / burst) as Ticks }
+        Bucket {
+            burst,
+            full_burst: burst,
+            token,
+            capacity,
+            lowest,
+            leak: (LONGEST / burst) as Ticks,
+        }
     }
 
     fn slowed(self, share: f64) -> Self {

@@ -13,7 +13,8 @@ use super::exact::ExactChannel;
 use super::owner_client::OwnerClient;
 use crate::base::{KeyHash, LimitId, Publisher, publish_and_view};
 use crate::traffic::cluster_api::{
-    ClusterSize, LevelSink, LevelUpdate, LimitCatalog, LimitSpec, SavedBuckets, TokenOutcome, UsageReport, UsageSource,
+    ClusterSize, LevelSink, LevelUpdate, LimitCatalog, LimitSpec, SavedBuckets, TokenOutcome,
+    UsageReport, UsageSource,
 };
 use crate::traffic::plan::LimitScope;
 use crate::traffic::wakeup::CoalescedWakeup;
@@ -68,7 +69,11 @@ impl LimiterRegistry {
             catalog: Mutex::default(),
             exact: Arc::default(),
             turn: AtomicUsize::new(0),
-            initial: Mutex::new(InitialState { floor: 0, cluster_size: ClusterSize::ALONE, saved: Vec::new() }),
+            initial: Mutex::new(InitialState {
+                floor: 0,
+                cluster_size: ClusterSize::ALONE,
+                saved: Vec::new(),
+            }),
             wakeup: Arc::default(),
             owner_client: OnceLock::new(),
         }
@@ -113,6 +118,7 @@ impl LimiterRegistry {
         self.shared.publish(shared);
         *self.catalog.lock() = Some(catalog);
         *self.all.lock() = limiters;
+        self.exact.wakeup.notify();
     }
 
     /// Sets the way to the owners for strict limits; to be called before there are any.

@@ -512,7 +512,10 @@ fn a_denial_is_repeated_for_a_second_and_then_checked_again() {
     let later = start + 1100 * MS;
     let request = owner_request(&limiter, client(1), later);
     // A silent owner returns no quota, but an owner that replies can.
-    assert!(matches!(limiter.answered(request, OwnerReply::Nobody, later), Decision::Refuse { .. }));
+    assert!(matches!(
+        limiter.answered(request, OwnerReply::Nobody, later),
+        Decision::Refuse { .. }
+    ));
     let granted = OwnerReply::Granted { level: 4.0 };
     assert_eq!(limiter.answered(request, granted, later), Decision::Admit);
 }

@@ -5,6 +5,7 @@
 //! or route, the key, and the order of magnitude of the period, but not the rate. If a reload changes
 //! the ID anyway, the new limit takes over the old limit's state and remembers its ID.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use super::{RequestLimit, RequestLimitPlan};
@@ -15,19 +16,32 @@ use crate::traffic::{Algorithm, ClockOrigin, LimitKey, Quota};
 /// The periods, in seconds, that separate limits per second, minute, hour, day, week and month.
 const PERIOD_CLASSES: [f64; 5] = [25.0, 1500.0, 36_000.0, 216_000.0, 1_250_000.0];
 
+/// The limits of a rule before a reload, grouped by their list.
+#[derive(Debug, Default)]
+pub struct PreviousLimits<'a>(HashMap<LimitId, Vec<&'a Arc<RequestLimit>>>);
+
+impl<'a> FromIterator<&'a Arc<RequestLimit>> for PreviousLimits<'a> {
+    fn from_iter<T: IntoIterator<Item = &'a Arc<RequestLimit>>>(limits: T) -> Self {
+        let mut lists = PreviousLimits::default();
+        for (limit, ids) in limits.into_iter().filter_map(|limit| Some((limit, ids_of(limit)?))) {
+            lists.0.entry(ids.list).or_default().push(limit);
+        }
+        lists
+    }
+}
+
 /// Builds the limits of one rule or route. `plans` have the positional IDs from the configuration.
 ///
-/// A limit continues the state of its counterpart in `previous`, which may also contain the limits of
-/// other routes. `create` builds a limit that has no counterpart.
+/// A limit continues the state of its counterpart in `previous`.
+/// `create` builds a limit that has no counterpart.
 pub fn load_limits(
     plans: &[RequestLimitPlan],
-    previous: &[&Arc<RequestLimit>],
+    previous: &PreviousLimits<'_>,
     origin: ClockOrigin,
     create: impl Fn(RequestLimitPlan) -> RequestLimit,
 ) -> Vec<Arc<RequestLimit>> {
     let Some(list) = plans.first().map(|first| first.limit.id) else { return Vec::new() };
-    let in_list = |old: &&Arc<RequestLimit>| ids_of(old).is_some_and(|ids| ids.list == list);
-    let previous = previous.iter().copied().filter(in_list).collect();
+    let previous = previous.0.get(&list).cloned().unwrap_or_default();
     let mut identified = plans.to_vec();
     for (index, plan) in identified.iter_mut().enumerate() {
         plan.limit.id = stable_id(list, plans, index);
@@ -89,8 +103,9 @@ fn stable_id(list: LimitId, plans: &[RequestLimitPlan], index: usize) -> LimitId
         return list.part(&name);
     }
     let (size, period) = size_and_period(plan);
-    let identical =
-        |other: &&RequestLimitPlan| coarse(other) == name && size_and_period(other) == (size, period);
+    let identical = |other: &&RequestLimitPlan| {
+        coarse(other) == name && size_and_period(other) == (size, period)
+    };
     let ordinal = plans[..index].iter().filter(identical).count();
     list.part(&format!("{name} {size:.3} {period:.3} {ordinal}"))
 }
@@ -140,7 +155,7 @@ mod tests {
         };
         let plans: Vec<_> = limits.iter().enumerate().map(plan).collect();
         let create = |plan| RequestLimit::new(plan, (1, 2), now, |_| {});
-        load_limits(&plans, &previous.iter().collect::<Vec<_>>(), now.into(), create)
+        load_limits(&plans, &previous.iter().collect(), now.into(), create)
     }
 
     fn ids(limits: &[(f64, f64)]) -> Vec<LimitId> {

@@ -72,7 +72,8 @@ impl OwnerTable {
             let owing = self.rows.chain(first).filter(|row| row.share > 0.0);
             let oldest = owing.max_by_key(|row| since(row.reported_at, now.stamp()));
             let reporter = oldest.map(Row::reporter);
-            let Some(row) = reporter.and_then(|reporter| self.rows.find_mut(first, reporter)) else {
+            let Some(row) = reporter.and_then(|reporter| self.rows.find_mut(first, reporter))
+            else {
                 break;
             };
             let refill = (shares - used).min(row.share.into());

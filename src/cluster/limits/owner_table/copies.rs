@@ -57,7 +57,9 @@ impl OwnerTable {
     ) -> impl Iterator<Item = KeyHash> {
         let refilled = meter.full(now.ticks.saturating_add(ticks_of(min_refill)));
         let heads = self.heads.iter().take(positions.end).skip(positions.start);
-        heads.filter(move |head| head.key != 0 && head.used > refilled).map(|head| KeyHash(head.key))
+        heads
+            .filter(move |head| head.key != 0 && head.used > refilled)
+            .map(|head| KeyHash(head.key))
     }
 
     /// Returns a copy of `key`, or `None` if the table does not have it.
@@ -93,7 +95,8 @@ impl OwnerTable {
             };
             let share_here = f64::from(row.share);
             let lead = f64::from(total.wrapping_sub(row.counter.total()).cast_signed());
-            let (new_there, new_here) = (lead.min(share).max(0.0), (-lead).min(share_here).max(0.0));
+            let (new_there, new_here) =
+                (lead.min(share).max(0.0), (-lead).min(share_here).max(0.0));
             here.exclusive -= share_here;
             here.ahead += new_here;
             there.ahead += new_there;

@@ -1,7 +1,7 @@
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use super::room::ROUND;
+use super::room::{ROUND, ROWS_PER_KEY};
 use super::*;
 use crate::traffic::limiter::ticks::Ticks;
 use crate::traffic::{Algorithm, Quota};
@@ -165,7 +165,7 @@ fn a_new_table_of_a_slow_limit_takes_nothing_off_twice() {
         table.fold(at(0), &meter, (KEY, actor, true), report, Some(held)).unwrap();
     }
     assert_eq!(level(&table, &meter, 0).round(), 6.0);
-    (0..ROUND).for_each(|_| table.sweep(at(1000), &meter, 2, |_| false));
+    (0..ROUND).for_each(|_| table.sweep(at(1000), &meter, 2));
     assert_eq!(level(&table, &meter, 1000).round(), 6.0);
 }
 
@@ -277,7 +277,7 @@ fn what_is_silent_and_full_leaves_and_rows_are_used_again() {
             table.fold(at(round * 20_000), &meter, (KeyHash(key), A, true), report, None);
         }
         assert!(table.held().0 <= 40);
-        (0..ROUND).for_each(|_| table.sweep(at(round * 20_000 + 15_000), &meter, 2, |_| false));
+        (0..ROUND).for_each(|_| table.sweep(at(round * 20_000 + 15_000), &meter, 2));
         assert_eq!(table.held(), (0, 0));
     }
     assert!(table.bytes() < 10_000, "{} B", table.bytes());
@@ -290,7 +290,7 @@ fn a_reporter_is_remembered_until_what_it_took_has_come_back() {
     let (mut a, _) = actors();
     a.spends(&mut table, &meter, 0, 5);
     for minute in 1..240 {
-        (0..ROUND).for_each(|_| table.sweep(at(minute * 60_000), &meter, 2, |_| false));
+        (0..ROUND).for_each(|_| table.sweep(at(minute * 60_000), &meter, 2));
     }
     let rested = 240 * 60_000;
     a.total += 5;
@@ -299,7 +299,7 @@ fn a_reporter_is_remembered_until_what_it_took_has_come_back() {
     // Four hours gave back nearly two.
     assert!((level(&table, &meter, rested) - 10.0 / 6.0).abs() < 0.01);
     // A day later nothing is left of it.
-    (0..ROUND).for_each(|_| table.sweep(at(rested + 86_400_000), &meter, 2, |_| false));
+    (0..ROUND).for_each(|_| table.sweep(at(rested + 86_400_000), &meter, 2));
     assert_eq!((table.held(), table.has_rows_of(A)), ((0, 0), false));
 }
 
@@ -311,7 +311,7 @@ fn a_reporter_that_is_no_member_any_more_is_forgotten_and_what_it_took_is_not() 
     a.spends(&mut table, &meter, 0, 5);
     b.spends(&mut table, &meter, 0, 2);
     let mut sweep = |minute: u64| {
-        (0..ROUND).for_each(|_| table.sweep(at(minute * 60_000), &meter, 2, |one| one == A));
+        (0..ROUND).for_each(|_| table.sweep(at(minute * 60_000), &meter, 2));
         (table.has_rows_of(A), table.has_rows_of(B), level(&table, &meter, 0).round())
     };
     assert_eq!(sweep(9), (true, true, 3.0));
@@ -336,11 +336,11 @@ fn a_window_is_remembered_to_its_end() {
     let meter = Meter::new(Algorithm::FixedWindow { limit, window }, 0);
     let (mut table, (mut a, _)) = (table(), actors());
     a.spends(&mut table, &meter, 0, 5);
-    (0..ROUND).for_each(|_| table.sweep(at(3_600_000), &meter, 2, |_| false));
+    (0..ROUND).for_each(|_| table.sweep(at(3_600_000), &meter, 2));
     a.total += 1;
     table.fold(at(3_600_000), &meter, (KEY, A, true), a.report(6), None).unwrap();
     assert_eq!(level(&table, &meter, 3_600_000), 4.0);
-    (0..ROUND).for_each(|_| table.sweep(at(86_400_000), &meter, 2, |_| false));
+    (0..ROUND).for_each(|_| table.sweep(at(86_400_000), &meter, 2));
     assert_eq!(table.held(), (0, 0));
 }
 
@@ -368,12 +368,12 @@ fn a_flood_of_keys_displaces_only_itself_and_takes_no_memory() {
         assert!(table.level_of(at(200), &meter, KeyHash(key)).unwrap() < 2.0);
     }
     assert!(table.held().0 <= 1024);
-    assert!(table.bytes() <= 1024 * (size_of::<Head>() + 2 * size_of::<Row>()) + 100);
+    assert!(table.bytes() <= 1024 * (size_of::<Head>() + ROWS_PER_KEY * size_of::<Row>() + 64));
 }
 
 #[test]
-fn a_key_with_one_reporter_takes_56_bytes_and_a_table_grows_with_its_keys() {
-    assert_eq!(size_of::<Head>() + size_of::<Row>(), 56);
+fn a_key_with_one_reporter_takes_60_bytes_and_a_table_grows_with_its_keys() {
+    assert_eq!(size_of::<Head>() + size_of::<Row>(), 60);
     let (mut table, meter) = (OwnerTable::new(1 << 16, 1, INTERVAL), meter(0.1, 100.0));
     assert!(table.bytes() < 4096, "{} B", table.bytes());
     let report = CounterReport { total: 5, tenure: 5, recent: 5 };
@@ -404,8 +404,8 @@ fn a_copy_goes_on_where_the_giver_stood() {
     let (mut a, mut b) = actors();
     a.spends(&mut old, &meter, 0, 20);
     b.spends(&mut old, &meter, 0, 30);
-    let (copies, more) = old.copies(at(0), &meter, 0, 1000);
-    assert_eq!((copies.len(), copies[0].totals.len(), more), (1, 2, None));
+    let copies = [old.copy_of(at(0), &meter, KEY).unwrap()];
+    assert_eq!(copies[0].totals.len(), 2);
     // One of them has reported more to the new owner before the copy comes.
     a.spends(&mut new, &meter, 0, 5);
     for _ in 0..3 {
@@ -419,7 +419,25 @@ fn a_copy_goes_on_where_the_giver_stood() {
     assert_eq!(level(&new, &meter, 5).round(), 44.0);
     let (mut quick, meter) = (table(), self::meter(1000.0, 100.0));
     Actor { reporter: A, total: 0 }.spends(&mut quick, &meter, 0, 90);
-    assert_eq!(quick.copies(at(0), &meter, 0, 1000).0, []);
+    assert_eq!(quick.keys_in_use(at(0), &meter, 0..1000, Duration::from_secs(1)).count(), 0);
+}
+
+#[test]
+fn merging_adds_up_the_usage_of_both_sides_of_a_partition() {
+    let meter = meter(0.001, 100.0);
+    let (mut left, mut right) = (table(), table());
+    let admit = |table: &mut OwnerTable, reporter, total, fresh| {
+        table.count_admissions((at(0), at(0)), &meter, (KEY, reporter), (total, fresh));
+    };
+    admit(&mut left, A, 10, 10);
+    admit(&mut right, A, 10, 10);
+    admit(&mut left, A, 30, 20);
+    admit(&mut right, B, 25, 25);
+    for _ in 0..3 {
+        right.merge_copy(at(0), &meter, &left.copy_of(at(0), &meter, KEY).unwrap());
+        left.merge_copy(at(0), &meter, &right.copy_of(at(0), &meter, KEY).unwrap());
+        assert_eq!([&left, &right].map(|side| level(side, &meter, 0).round()), [45.0; 2]);
+    }
 }
 
 #[test]
@@ -429,8 +447,8 @@ fn without_a_free_row_a_report_counts_by_what_is_recent() {
         let report = CounterReport { total: 10, tenure: 10, recent: 10 };
         table.fold(at(0), &meter, (KEY, Reporter(node), true), report, None).unwrap();
     }
-    assert_eq!(table.held(), (1, 16));
-    assert_eq!(table.untracked, 24);
+    assert_eq!(table.held(), (1, 32));
+    assert_eq!(table.untracked, 8);
     assert_eq!(level(&table, &meter, 0).round(), 600.0);
 }
 
@@ -452,7 +470,7 @@ proptest! {
             let report = table.level_for(at(ms), &meter, slot, Reporter(node)).unwrap();
             prop_assert!(report.level.is_finite() && report.remote.is_finite());
             table.outdated(at(ms), &meter, slot, true);
-            table.sweep(at(ms), &meter, 2, |_| false);
+            table.sweep(at(ms), &meter, 2);
         }
     }
 }

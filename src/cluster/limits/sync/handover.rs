@@ -1,214 +1,293 @@
-//! Handover of keys: when members come or go, a key's owners change, and a new owner is sent a copy
-//! of the key's record by a former one. So what was used stays used over any restart of single
-//! nodes.
+//! Copies usage to the nodes that have become owners of keys.
 //!
-//! ```text
-//!   members before   ─┐
-//!   members now      ─┴─▶ owners now that were none before ─▶ copies ─▶ their owner tables
-//! ```
-//!
-//! Of two owners one has usually been there before, and sends to the other. Only buckets that stay
-//! short of full for a second are copied: the others are known from reports by then. All copies are
-//! sent twice against loss, and when reports leave room under the traffic cap.
+//! When the owners change, every node scans its tables and queues each key for its new owners. A key
+//! leaves a queue only when the recipient has acknowledged it. Legacy nodes do not acknowledge, so they
+//! receive each key twice.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use super::LimitSync;
 use crate::base::{Actor, KeyHash, LimitId};
-use crate::cluster::limits::owner_table::KeyCopy;
-use crate::cluster::limits::owners::{KeyOwners, Owners};
-use crate::cluster::wire::key_records::{KeyRecordRow, KeyRecords, MOST_ACTORS, MOST_ROWS};
-use crate::cluster::wire::limits::Counts;
-use crate::cluster::wire::records::Record;
+use crate::cluster::limits::LimitedKey;
+use crate::cluster::limits::links::Support;
+use crate::cluster::limits::owners::Owners;
+use crate::cluster::wire::MAX_DATAGRAM;
+use crate::cluster::wire::usage::{MAX_RECORD_BYTES, RecordsBuilder, Request, UsageRecords};
 use crate::traffic::LevelSink;
 
-/// Time from the end of the first round of copies to the second.
-const AGAIN: Duration = Duration::from_millis(500);
-/// The same time for a node that leaves.
-const AGAIN_SOON: Duration = Duration::from_millis(50);
-/// Keys examined in one poll.
-const MOST_EXAMINED: usize = 4096;
-/// Changes of the members that are remembered while copies are under way.
-const MOST_FORMER: usize = 8;
+/// Delay before a legacy node receives its keys again, and the same delay on a node that is leaving.
+const REPEAT_AFTER: Duration = Duration::from_millis(500);
+const REPEAT_AFTER_LEAVING: Duration = Duration::from_millis(50);
+/// Keys of optimistic limits that refill sooner are not copied, because new reports replace them.
+pub(super) const MIN_REFILL: Duration = Duration::from_secs(1);
+/// Keys scanned in one poll.
+pub(super) const SCAN_STEP: usize = 4096;
+/// Earlier sets of owners that are remembered during a scan.
+const MAX_FORMER: usize = 8;
+/// Unacknowledged requests to one peer. Several peers together must not overflow its socket buffer.
+const MAX_IN_FLIGHT: usize = 16;
+/// Keys in one batch for a legacy node, which is about one datagram.
+const LEGACY_BATCH: usize = 40;
 
-/// Copies that are still to be sent.
 #[derive(Debug, Default)]
 pub(super) struct Handover {
-    /// Owners before each change; the newest last.
-    former: VecDeque<Owners>,
-    /// Limits that are still to be gone through, the first from this place on.
-    left: VecDeque<LimitId>,
-    from: usize,
-    /// When the second round begins.
-    again: Option<Instant>,
-    /// The second round has begun.
-    second_round: bool,
-    /// There was something to send.
-    sent_any: bool,
+    /// The owners before each change since the last complete scan.
+    former: Vec<Owners>,
+    /// Limits that are still to be scanned, and the position in the first one.
+    unscanned: VecDeque<LimitId>,
+    position: usize,
+    queues: BTreeMap<Actor, Queue>,
+    last_progress: Option<Instant>,
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    keys: KeySet,
+    in_flight: usize,
+    /// Keys that a legacy node has received once, and when to send them again.
+    repeat: KeySet,
+    repeat_at: Option<Instant>,
+}
+
+/// Contains no empty sets.
+#[derive(Debug, Default)]
+struct KeySet(BTreeMap<LimitId, BTreeSet<KeyHash>>);
+
+impl KeySet {
+    fn insert(&mut self, (limit, key): LimitedKey) {
+        self.0.entry(limit).or_default().insert(key);
+    }
+
+    fn first_limit(&self) -> Option<LimitId> {
+        self.0.keys().next().copied()
+    }
+
+    fn pop(&mut self, limit: LimitId) -> Option<KeyHash> {
+        let keys = self.0.get_mut(&limit)?;
+        let key = keys.pop_first();
+        if keys.is_empty() {
+            self.0.remove(&limit);
+        }
+        key
+    }
+}
+
+impl Queue {
+    fn is_empty(&self) -> bool {
+        self.keys.0.is_empty() && self.repeat.0.is_empty() && self.in_flight == 0
+    }
 }
 
 impl Handover {
-    /// The members have changed.
+    /// Starts a scan of `limits`, because the owners are no longer `former`.
     pub(super) fn begin(&mut self, former: Owners, limits: impl Iterator<Item = LimitId>) {
-        if self.former.len() == MOST_FORMER {
-            self.former.pop_front();
+        if self.former.len() == MAX_FORMER {
+            // Without any members, this entry makes every current owner count as new.
+            self.former = vec![Owners::default()];
         }
-        self.former.push_back(former);
-        self.start(limits);
-        (self.second_round, self.sent_any) = (false, false);
+        self.former.push(former);
+        (self.unscanned, self.position) = (limits.collect(), 0);
     }
 
-    fn start(&mut self, limits: impl Iterator<Item = LimitId>) {
-        (self.left, self.from, self.again) = (limits.collect(), 0, None);
+    pub(super) fn retain_peers(&mut self, is_running: impl Fn(Actor) -> bool) {
+        self.queues.retain(|peer, _| is_running(*peer));
     }
 
-    /// Whether there is something to send now.
-    pub(super) fn busy(&self) -> bool {
-        !self.left.is_empty()
-    }
-
-    /// Whether all copies have been sent, twice.
     pub(super) fn is_done(&self) -> bool {
-        self.left.is_empty() && (self.again.is_none() || !self.sent_any)
+        self.unscanned.is_empty() && self.queues.values().all(Queue::is_empty)
     }
 
-    /// The new owners to which `own` sends a copy of `key`'s record.
-    fn new_owners(&self, own: Actor, now: &Owners, limit: LimitId, key: KeyHash) -> Vec<Actor> {
-        let Some(KeyOwners { primary, backup }) = now.of(limit, key) else { return Vec::new() };
-        let pairs: Vec<Option<KeyOwners>> = self.former.iter().map(|o| o.of(limit, key)).collect();
-        let kept = |pair: &Option<KeyOwners>, member| {
-            pair.is_some_and(|pair| pair.primary == member || pair.backup == Some(member))
-        };
-        let always = |member: &Actor| pairs.iter().all(|pair| kept(pair, *member));
-        let owners = std::iter::once(primary).chain(backup);
-        let giver = match owners.clone().find(always) {
-            Some(owner) => owner == own,
-            // Both are new to it: every former owner sends what it has.
-            None => pairs.iter().any(|pair| kept(pair, own)),
-        };
-        owners.filter(|owner| giver && *owner != own && !always(owner)).collect()
+    pub(super) fn has_queued(&self, peer: Actor) -> bool {
+        self.queues.get(&peer).is_some_and(|queue| !queue.is_empty())
+    }
+
+    pub(super) fn record_stored(&mut self, now: Instant, peer: Actor) {
+        if let Some(queue) = self.queues.get_mut(&peer) {
+            queue.in_flight = queue.in_flight.saturating_sub(1);
+            self.last_progress = Some(now);
+        }
+    }
+
+    /// Queues the keys of a failed request again.
+    pub(super) fn requeue(&mut self, peer: Actor, records: &UsageRecords) {
+        let Some(queue) = self.queues.get_mut(&peer) else { return };
+        queue.in_flight = queue.in_flight.saturating_sub(1);
+        for row in &records.rows {
+            queue.keys.insert((LimitId(records.limit.id), KeyHash(u64::from_be_bytes(row.key))));
+        }
+    }
+
+    /// Queues `key` for each current owner that was not an owner all along.
+    fn queue_if_moved(&mut self, own: Actor, owners: &Owners, (limit, key): LimitedKey) {
+        let Some(current) = owners.of(limit, key) else { return };
+        let mut is_new = [false; 2];
+        for before in self.former.iter().map(|former| former.of(limit, key)) {
+            for (owner, is_new) in current.iter().zip(&mut is_new) {
+                *is_new |= before.is_none_or(|before| !before.contains(owner));
+            }
+        }
+        let current = current.iter().zip(is_new);
+        // A node that is leaving stops sooner if it leaves such keys to the owner that remains.
+        if !owners.members().contains(&own) && current.clone().any(|(_, is_new)| !is_new) {
+            return;
+        }
+        for (owner, _) in current.filter(|(owner, is_new)| *is_new && *owner != own) {
+            self.queues.entry(owner).or_default().keys.insert((limit, key));
+        }
     }
 }
 
 impl LimitSync {
-    /// Puts copies into what is to be sent, about `bytes` at the most.
+    /// When the handover last advanced.
+    pub fn last_handover_progress(&self) -> Option<Instant> {
+        self.handover.last_progress
+    }
+
+    /// Queues `key` for its other owners, apart from `except`.
+    pub(super) fn forward(&mut self, key: LimitedKey, except: Option<Actor>) {
+        let owners = self.owners.of(key.0, key.1).into_iter().flat_map(|owners| owners.iter());
+        for owner in owners.filter(|owner| *owner != self.own && Some(*owner) != except) {
+            self.handover.queues.entry(owner).or_default().keys.insert(key);
+            self.next_poll = self.next_poll.min(self.last_poll + super::BUSY);
+        }
+    }
+
+    /// Whether `peer` has everything that this node knows about its keys.
+    pub(super) fn is_synced_to(&self, peer: Actor) -> bool {
+        let moved = |(key, ..): (LimitedKey, _, _)| {
+            self.owners.of(key.0, key.1).is_some_and(|owners| owners.primary == peer)
+        };
+        self.handover.unscanned.is_empty()
+            && !self.handover.has_queued(peer)
+            && !self.reservations.iter().any(moved)
+    }
+
+    /// Continues the scan, and sends about `bytes` of queued keys.
     pub(super) fn hand_over(&mut self, now: Instant, levels: &dyn LevelSink, bytes: usize) {
-        if self.handover.again.is_some_and(|again| now >= again) {
-            self.handover.start(self.tables.keys().copied());
-            self.handover.second_round = true;
-        }
-        let (table_time, mut bytes, mut examined) = (self.table_time(now), bytes as isize, 0);
-        while let Some(limit) = self.handover.left.front().copied() {
-            if bytes <= 0 || examined >= MOST_EXAMINED {
-                return;
+        self.scan(now, levels);
+        let mut datagrams = bytes.div_ceil(MAX_DATAGRAM);
+        let mut peers: VecDeque<Actor> = self.handover.queues.keys().copied().collect();
+        while let Some(peer) = peers.pop_front().filter(|_| datagrams > 0) {
+            let sent = match self.peers.support(peer) {
+                Support::Legacy => self.send_legacy_batch(now, peer, levels),
+                Support::Unknown if !self.is_active() => self.send_legacy_batch(now, peer, levels),
+                _ => self.peers.is_responsive(peer) && self.send_batch(now, peer, levels),
+            };
+            if sent {
+                datagrams -= 1;
+                peers.push_back(peer);
             }
-            let next = self.meter(limit, levels).and_then(|meter| {
-                let keys = &self.tables.get(&limit)?.keys;
-                // Few at once: all of them may have a new owner.
-                let (copies, next) = keys.copies(table_time, &meter, self.handover.from, 256);
-                examined += 256;
-                for mut copy in copies {
-                    copy.totals.retain(|(reporter, _)| !self.is_gone(*reporter));
-                    for owner in self.handover.new_owners(self.own, &self.owners, limit, copy.key) {
-                        self.handover.sent_any = true;
-                        bytes -= 32 + 8 * copy.totals.len() as isize;
-                        self.out.copies.entry((owner, limit)).or_default().push(copy.clone());
-                    }
-                }
-                next
-            });
-            self.handover.from = next.unwrap_or(0);
-            if next.is_none() {
-                self.handover.left.pop_front();
-            }
-        }
-        match self.handover.second_round {
-            true => self.handover = Handover::default(),
-            false if self.handover.again.is_none() && !self.handover.former.is_empty() => {
-                let goes = !self.owners.members().contains(&self.own);
-                self.handover.again = Some(now + if goes { AGAIN_SOON } else { AGAIN });
-            }
-            false => {}
         }
     }
 
-    /// Copies as records that each fit a datagram.
-    pub(super) fn packed(&self, limit: LimitId, counts: Counts, copies: &[KeyCopy]) -> Vec<Record> {
-        let mut records = Vec::new();
-        let empty = || KeyRecords { limit: limit.0, counts, actors: Vec::new(), rows: Vec::new() };
-        let (mut record, mut bytes) = (empty(), 0);
-        for copy in copies {
-            let named = copy.totals.iter().filter_map(|(reporter, total)| {
-                self.reporters.actor(*reporter).map(|actor| (actor, *total))
-            });
-            let named: Vec<(Actor, u32)> = named.collect();
-            // A key without reports for long has a level all the same.
-            let parts = named.chunks(MOST_ACTORS).chain(named.is_empty().then_some(&[][..]));
-            for part in parts {
-                let strangers = part.iter().filter(|(actor, _)| !record.actors.contains(actor));
-                let size = KeyRecordRow::most_bytes(part.len());
-                if record.actors.len() + strangers.count() > MOST_ACTORS || bytes + size > MOST_ROWS
-                {
-                    records.push(Record::KeyRecords(std::mem::replace(&mut record, empty())));
-                    bytes = 0;
+    fn scan(&mut self, now: Instant, levels: &dyn LevelSink) {
+        let (table_time, mut budget) = (self.table_time(now), SCAN_STEP);
+        while let Some(limit) = self.handover.unscanned.front().copied().filter(|_| budget > 0) {
+            let start = self.handover.position;
+            let (mut end, mut size) = (start, 0);
+            if let Some((table, meter)) = self.tables.get(&limit).zip(self.meter(limit, levels)) {
+                size = table.keys.capacity();
+                end = size.clamp(start, start + budget);
+                let min_refill = if table.exact { Duration::ZERO } else { MIN_REFILL };
+                for key in table.keys.keys_in_use(table_time, &meter, start..end, min_refill) {
+                    self.handover.queue_if_moved(self.own, &self.owners, (limit, key));
                 }
-                bytes += size;
-                let mut place_of = |actor: Actor| {
-                    let known = record.actors.iter().position(|known| *known == actor);
-                    known.unwrap_or_else(|| {
-                        record.actors.push(actor);
-                        record.actors.len() - 1
-                    }) as u8
-                };
-                let totals = part.iter().map(|(actor, total)| (place_of(*actor), *total)).collect();
-                let (key, level) = (copy.key.0.to_be_bytes(), copy.level);
-                record.rows.push(KeyRecordRow { key, level, totals });
             }
+            budget -= end - start;
+            self.handover.position = if end < size { end } else { 0 };
+            if end >= size {
+                self.handover.unscanned.pop_front();
+            }
+            self.handover.last_progress = Some(now);
         }
-        if !record.rows.is_empty() {
-            records.push(Record::KeyRecords(record));
+        if self.handover.unscanned.is_empty() {
+            self.handover.former.clear();
         }
-        records
     }
 
-    /// Receives records of keys that this node owns from now on.
-    pub fn receive_key_records(
-        &mut self,
+    /// Sends `peer` one request. Returns `false` if it has nothing queued, or too much in flight.
+    fn send_batch(&mut self, now: Instant, peer: Actor, levels: &dyn LevelSink) -> bool {
+        let Some(mut queue) = self.handover.queues.remove(&peer) else { return false };
+        // The peer may have been classified as legacy by mistake.
+        for (limit, keys) in std::mem::take(&mut queue.repeat.0) {
+            queue.keys.0.entry(limit).or_default().extend(keys);
+        }
+        let limit = queue.keys.first_limit().filter(|_| queue.in_flight < MAX_IN_FLIGHT);
+        if let Some(limit) = limit {
+            let mut keys = std::iter::from_fn(|| queue.keys.pop(limit));
+            let keys = keys.by_ref().filter(|key| {
+                self.owners.of(limit, *key).is_some_and(|owners| owners.contains(peer))
+            });
+            let (batches, left_over) = self.pack_keys(now, limit, keys, levels);
+            left_over.into_iter().for_each(|key| queue.keys.insert((limit, key)));
+            for records in batches {
+                queue.in_flight += 1;
+                self.peers.send(now, peer, Request::Store(records));
+            }
+        }
+        self.handover.queues.insert(peer, queue);
+        limit.is_some()
+    }
+
+    /// Fills a record from `keys`, and returns it with the key that did not fit. A key with very many
+    /// reporters can produce several records. If the limit has no table, all keys are consumed.
+    pub(super) fn pack_keys(
+        &self,
         now: Instant,
-        records: &KeyRecords,
+        limit: LimitId,
+        keys: impl Iterator<Item = KeyHash>,
         levels: &dyn LevelSink,
-    ) {
-        let limit = LimitId(records.limit);
-        let Some(meter) = self.limit_table(now, limit, Some(records.counts), levels) else {
-            return;
+    ) -> (Vec<UsageRecords>, Option<KeyHash>) {
+        let table = self.tables.get(&limit).zip(self.meter(limit, levels));
+        let Some(((table, meter), info)) = table.zip(self.limit_info(now, limit, levels)) else {
+            keys.for_each(drop);
+            return (Vec::new(), None);
         };
-        let table_time = self.table_time(now);
-        let mut numbers = BTreeMap::new();
-        for (at, actor) in (0..).zip(records.actors.iter().take(MOST_ACTORS)) {
-            numbers.extend(self.reporters.number(now, *actor).map(|number| (at, number)));
-        }
-        for row in records.rows.iter().filter(|row| row.level.is_finite()) {
-            let key = KeyHash(u64::from_be_bytes(row.key));
-            let totals =
-                row.totals.iter().filter_map(|(at, total)| Some((*numbers.get(at)?, *total)));
-            let copy = KeyCopy { key, level: row.level, totals: totals.collect() };
-            let Some(table) = self.tables.get_mut(&limit) else { return };
-            if table.keys.merge_copy(table_time, &meter, &copy).is_some() {
-                levels.apply_low_level(now, limit, key, row.level);
+        let (table_time, new_builder) =
+            (self.table_time(now), || RecordsBuilder::new(info, MAX_RECORD_BYTES));
+        let (mut records, mut builder, mut left_over) = (Vec::new(), new_builder(), None);
+        for copy in keys.filter_map(|key| table.keys.copy_of(table_time, &meter, key)) {
+            let totals = self.named_totals(&copy);
+            let (first, rest) = totals.split_at(totals.len().min(RecordsBuilder::MAX_TOTALS));
+            if !builder.push(copy.key.0, copy.used, first) {
+                left_over = Some(copy.key);
+                break;
+            }
+            for part in rest.chunks(RecordsBuilder::MAX_TOTALS) {
+                let mut extra = new_builder();
+                extra.push(copy.key.0, copy.used, part);
+                records.extend(extra.finish());
             }
         }
+        records.extend(builder.finish());
+        (records, left_over)
     }
 
-    /// Applies the levels of this node's owner table to its own limiter: where that cannot ask for
-    /// them any more, or could not receive them before.
-    pub(super) fn apply_own_levels(&self, now: Instant, limit: LimitId, levels: &dyn LevelSink) {
-        let Some((meter, table)) = self.meter(limit, levels).zip(self.tables.get(&limit)) else {
-            return;
+    fn send_legacy_batch(&mut self, now: Instant, peer: Actor, levels: &dyn LevelSink) -> bool {
+        let is_leaving = !self.owners.members().contains(&self.own);
+        let Some(queue) = self.handover.queues.get_mut(&peer) else { return false };
+        let (limit, keys): (_, Vec<KeyHash>) = if let Some(limit) = queue.keys.first_limit() {
+            let keys: Vec<_> =
+                std::iter::from_fn(|| queue.keys.pop(limit)).take(LEGACY_BATCH).collect();
+            keys.iter().for_each(|key| queue.repeat.insert((limit, *key)));
+            queue.repeat_at =
+                Some(now + if is_leaving { REPEAT_AFTER_LEAVING } else { REPEAT_AFTER });
+            (limit, keys)
+        } else if let Some(limit) =
+            queue.repeat.first_limit().filter(|_| queue.repeat_at <= Some(now))
+        {
+            (limit, std::iter::from_fn(|| queue.repeat.pop(limit)).take(LEGACY_BATCH).collect())
+        } else {
+            return false;
         };
-        let (copies, _) = table.keys.copies(self.table_time(now), &meter, 0, usize::MAX);
-        for KeyCopy { key, level, .. } in copies {
-            levels.apply_low_level(now, limit, key, level);
+        self.handover.last_progress = Some(now);
+        if let Some((table, meter)) = self.tables.get(&limit).zip(self.meter(limit, levels)) {
+            let table_time = self.table_time(now);
+            let copies =
+                keys.into_iter().filter_map(|key| table.keys.copy_of(table_time, &meter, key));
+            self.out.copies.entry((peer, limit)).or_default().extend(copies);
         }
+        true
     }
 }

@@ -38,6 +38,7 @@ impl LimitSync {
         else {
             return;
         };
+        self.changes += 1;
         if source.wants {
             if let Some(message) = table.keys.level_for(table_time, meter, at, reporter) {
                 self.send_level(now, limit, source.actor, source.seq, message, levels);
@@ -51,7 +52,7 @@ impl LimitSync {
     }
 
     /// Warns all members of a key that runs low, at once and again while it falls.
-    fn check_low(
+    pub(super) fn check_low(
         &mut self,
         now: Instant,
         limit: LimitId,

@@ -6,9 +6,10 @@
 use std::time::{Duration, Instant};
 
 use super::LimitSync;
-use crate::base::{Actor, LimitId};
-use crate::cluster::limits::owner_table::{OwnerTable, Reporter, TableTime};
+use crate::base::LimitId;
+use crate::cluster::limits::owner_table::{OwnerTable, TableTime};
 use crate::cluster::wire::limits::Counts;
+use crate::cluster::wire::usage::LimitInfo;
 use crate::traffic::LevelSink;
 use crate::traffic::limiter::meter::Meter;
 
@@ -16,6 +17,8 @@ use crate::traffic::limiter::meter::Meter;
 pub(super) const MOST_FOREIGN: usize = 4096;
 /// Keys of all such limits.
 const FOREIGN_KEYS: usize = 1 << 18;
+/// The same bound for limits whose `max_keys` a peer or the usage file has stated.
+const STATED_FOREIGN_KEYS: usize = 1 << 24;
 /// Their tables are dropped when there was no report for this long and they are empty.
 pub(super) const FOREIGN_KEPT: Duration = Duration::from_secs(60);
 /// Where other nodes disagree about such a limit, the first spec holds until no node has reported
@@ -29,6 +32,10 @@ pub(super) struct LimitTable {
     /// How the limit counts: as this node has it, or else as it is reported.
     pub(super) counts: Counts,
     pub(super) meter: Meter,
+    /// This node has served claims for the limit.
+    pub(super) exact: bool,
+    /// The limit's `max_keys` on another node.
+    stated_max_keys: usize,
     /// When this node does not have the limit.
     reported: Option<ReportedSpec>,
 }
@@ -87,7 +94,14 @@ impl LimitSync {
         let table_time = self.table_time(now);
         if !self.tables.contains_key(&limit) {
             let keys = OwnerTable::new(0, self.secret ^ limit.0, self.interval);
-            let table = LimitTable { keys, counts, meter, reported: None };
+            let table = LimitTable {
+                keys,
+                counts,
+                meter,
+                exact: false,
+                stated_max_keys: 0,
+                reported: None,
+            };
             if own.is_none() {
                 if self.foreign.limits >= MOST_FOREIGN {
                     return None;
@@ -98,12 +112,13 @@ impl LimitSync {
         }
         let table = self.tables.get_mut(&limit)?;
         if let Some(spec) = own {
-            table.keys.set_capacity(spec.keys / 2);
+            table.keys.set_capacity(spec.keys);
             table.count(table_time, counts, meter);
             return Some(meter);
         }
-        let free = FOREIGN_KEYS.saturating_sub(self.foreign.keys);
-        table.keys.set_capacity(table.keys.capacity() + free);
+        let room = |bound: usize| table.keys.capacity() + bound.saturating_sub(self.foreign.keys);
+        let max_keys = room(FOREIGN_KEYS).max(room(STATED_FOREIGN_KEYS).min(table.stated_max_keys));
+        table.keys.set_capacity(max_keys);
         let reported = table.reported.get_or_insert(ReportedSpec { last_report: now, agreed: now });
         reported.last_report = now;
         if table.counts == counts || now.saturating_duration_since(reported.agreed) > AGREED {
@@ -111,6 +126,42 @@ impl LimitSync {
             table.count(table_time, counts, meter);
         }
         Some(table.meter)
+    }
+
+    /// Like [`LimitSync::limit_table`], for a limit that a peer or the usage file describes.
+    pub(super) fn table_for(
+        &mut self,
+        now: Instant,
+        info: &LimitInfo,
+        levels: &dyn LevelSink,
+    ) -> Option<(LimitId, Meter)> {
+        let limit = self.resolve(info.id);
+        let meter = self.limit_table(now, limit, Some(info.counts), levels)?;
+        self.tables.get_mut(&limit)?.stated_max_keys = info.max_keys as usize;
+        Some((limit, meter))
+    }
+
+    /// Describes a limit that this node has, or has a table for.
+    pub(super) fn limit_info(
+        &self,
+        now: Instant,
+        limit: LimitId,
+        levels: &dyn LevelSink,
+    ) -> Option<LimitInfo> {
+        let (counts, meter, max_keys) = match levels.limit_spec(limit, self.began) {
+            Some(spec) => (spec.algorithm.into(), spec.meter, spec.keys),
+            None => self
+                .tables
+                .get(&limit)
+                .map(|table| (table.counts, table.meter, table.keys.max_keys()))?,
+        };
+        let window_left = meter.window_left(self.table_time(now).ticks).as_millis() as u64;
+        Some(LimitInfo {
+            id: limit.0,
+            counts,
+            max_keys: max_keys.try_into().unwrap_or(u32::MAX),
+            window_left,
+        })
     }
 
     /// How a limit with a table counts.
@@ -124,9 +175,6 @@ impl LimitSync {
     /// Drops tables, keys and reporters that are not needed any more.
     pub(super) fn sweep(&mut self, now: Instant, levels: &dyn LevelSink) {
         let (table_time, nodes) = (self.table_time(now), self.owners.members().len());
-        let (reporters, known) = (&self.reporters, &self.known);
-        let is_gone =
-            |reporter| !reporters.actor(reporter).is_some_and(|actor| known.contains(&actor));
         let (mut new, mut foreign) = (Vec::new(), ForeignLimits::default());
         self.tables.retain(|limit, table| {
             match levels.limit_spec(*limit, self.began) {
@@ -148,7 +196,7 @@ impl LimitSync {
                     foreign.add(table);
                 }
             }
-            table.keys.sweep(table_time, &table.meter, nodes, is_gone);
+            table.keys.sweep(table_time, &table.meter, nodes);
             true
         });
         self.foreign = foreign;
@@ -157,11 +205,5 @@ impl LimitSync {
             tables.values().any(|table| table.keys.has_rows_of(number))
         });
         new.into_iter().for_each(|limit| self.apply_own_levels(now, limit, levels));
-    }
-
-    /// Whether no actor can report under this number again.
-    pub(super) fn is_gone(&self, reporter: Reporter) -> bool {
-        let known = |actor: Actor| self.known.contains(&actor);
-        !self.reporters.actor(reporter).is_some_and(known)
     }
 }

@@ -57,27 +57,27 @@ impl LimitSync {
             for rows in rows.chunks(MOST_REPORTS) {
                 let seq = if wants { self.record_sent(now, to, limit, rows) } else { 0 };
                 self.totals.reported += rows.len() as u64;
-                let reports = Reports { seq, limit: limit.0, counts, rows: rows.to_vec() };
+                let reports =
+                    Reports { seq, limit: self.id_for(to, limit).0, counts, rows: rows.to_vec() };
                 records.entry(to).or_default().push(Record::Reports(reports));
             }
         }
         for ((to, limit, seq), rows) in out.levels {
             self.totals.levels += rows.len() as u64;
             for rows in rows.chunks(MOST_LEVELS) {
-                let message = Levels { seq, limit: limit.0, rows: rows.to_vec() };
+                let message = Levels { seq, limit: self.id_for(to, limit).0, rows: rows.to_vec() };
                 records.entry(to).or_default().push(Record::Levels(message));
             }
         }
         for ((to, limit), rows) in out.low_keys {
             self.totals.low_keys += rows.len() as u64;
             for rows in rows.chunks(MOST_LOW_KEYS) {
-                let low_keys = LowKeys { limit: limit.0, rows: rows.to_vec() };
+                let low_keys = LowKeys { limit: self.id_for(to, limit).0, rows: rows.to_vec() };
                 records.entry(to).or_default().push(Record::LowKeys(low_keys));
             }
         }
         for ((to, limit), copies) in out.copies {
-            let Some(counts) = self.tables.get(&limit).map(|table| table.counts) else { continue };
-            records.entry(to).or_default().extend(self.packed(limit, counts, &copies));
+            records.entry(to).or_default().extend(self.key_records(to, limit, &copies));
         }
         let packed = |(to, records): (Actor, Vec<Record>)| {
             pack(records.iter().map(Record::bytes)).into_iter().map(move |payload| (to, payload))

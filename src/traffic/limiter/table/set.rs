@@ -130,7 +130,11 @@ impl KeyState {
     pub(super) fn new(key: TableKey, used: BucketState, total: u64) -> Self {
         let low = total as u32;
         let slot = Slot { used, total, reported: low, ..Slot::default() };
-        KeyState { key, slot, reports: ReportState { began: low, acked: low, ..Default::default() } }
+        KeyState {
+            key,
+            slot,
+            reports: ReportState { began: low, acked: low, ..Default::default() },
+        }
     }
 
     pub(super) fn entry(&mut self) -> Entry<'_> {

@@ -1,0 +1,77 @@
+//! Translates between the IDs of a limit, and follows reloads that change them.
+//!
+//! Tables use a limit's stable ID. Legacy nodes use its position in the configuration instead, and a
+//! peer that has not reloaded yet may use its previous ID.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::LimitSync;
+use crate::base::{Actor, LimitId};
+use crate::cluster::limits::links::Support;
+use crate::cluster::limits::owners::Owners;
+use crate::traffic::LevelSink;
+
+impl LimitSync {
+    /// Returns the ID of the table for a limit that a peer calls `id`.
+    pub(super) fn resolve(&self, id: u64) -> LimitId {
+        let current = self.catalog.as_ref().and_then(|catalog| catalog.aliases.get(&LimitId(id)));
+        current.copied().unwrap_or(LimitId(id))
+    }
+
+    /// Returns the ID by which `peer` knows `limit`.
+    pub(super) fn id_for(&self, peer: Actor, limit: LimitId) -> LimitId {
+        let catalog =
+            self.catalog.as_ref().filter(|_| self.peers.support(peer) != Support::Current);
+        catalog.and_then(|catalog| catalog.positional.get(&limit)).copied().unwrap_or(limit)
+    }
+
+    /// If the limits have been loaded or reloaded, moves usage to their current IDs and local tables.
+    pub(super) fn follow_catalog(&mut self, now: Instant, levels: &dyn LevelSink) {
+        let Some(catalog) = levels.catalog() else { return };
+        if self.catalog.as_ref().is_some_and(|known| Arc::ptr_eq(known, &catalog)) {
+            return;
+        }
+        self.catalog = Some(Arc::clone(&catalog));
+        for (alias, limit) in &catalog.aliases {
+            self.merge_tables(now, *alias, *limit, levels);
+        }
+        self.sweep(now, levels);
+        self.placed_for_legacy = None;
+    }
+
+    /// Places keys by positional IDs while a legacy peer is running, and by stable IDs otherwise.
+    pub(super) fn update_placement(&mut self, now: Instant) {
+        let has_legacy = self.peers.peers().any(|peer| self.peers.support(peer) == Support::Legacy);
+        if self.placed_for_legacy.replace(has_legacy) == Some(has_legacy) {
+            return;
+        }
+        let positional =
+            self.catalog.iter().filter(|_| has_legacy).flat_map(|catalog| &catalog.positional);
+        let placement: BTreeMap<_, _> =
+            positional.filter(|(id, other)| id != other).map(|(id, other)| (*id, *other)).collect();
+        let owners = self.owners.with_placement(placement);
+        if owners != self.owners {
+            self.change_owners(now, owners);
+        }
+    }
+
+    fn merge_tables(&mut self, now: Instant, from: LimitId, into: LimitId, levels: &dyn LevelSink) {
+        let Some(source) = self.tables.remove(&from) else { return };
+        let Some(meter) = self.limit_table(now, into, None, levels) else { return };
+        let table_time = self.table_time(now);
+        let keys =
+            source.keys.keys_in_use(table_time, &source.meter, 0..usize::MAX, Duration::ZERO);
+        for copy in keys.filter_map(|key| source.keys.copy_of(table_time, &source.meter, key)) {
+            self.merge_copy(now, (into, &meter), &copy, levels);
+        }
+        if let Some(table) = self.tables.get_mut(&into) {
+            table.exact |= source.exact;
+        }
+        // The new ID selects other owners.
+        self.handover.begin(Owners::default(), self.tables.keys().copied());
+        self.catch_up.expect_all(now);
+        self.poll_soon(now);
+    }
+}

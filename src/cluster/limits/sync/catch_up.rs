@@ -1,0 +1,246 @@
+//! Tracks the peers that may have usage which this node lacks, and fetches single keys from them.
+//!
+//! After a membership change, a stall or an outage, an owner's table may be incomplete until the peers
+//! have copied their usage to it. That can take many seconds with large tables. In the meantime, the
+//! owner fetches a key from those peers before it grants any of the key's tokens.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use super::LimitSync;
+use crate::base::{Actor, KeyHash, LimitId};
+use crate::cluster::limits::LimitedKey;
+use crate::cluster::limits::links::Support;
+use crate::cluster::wire::usage::{FetchedRow, MAX_FETCHED, Request, UsageMessage};
+
+/// Interval between status requests to a peer that is not in sync.
+const STATUS_INTERVAL: Duration = Duration::from_millis(50);
+/// Interval between checks that a legacy peer really is one.
+const LEGACY_INTERVAL: Duration = Duration::from_secs(5);
+/// Minimum time for which a fetch stays valid. It must cover the requester's next attempt.
+const FETCH_TTL: Duration = Duration::from_millis(50);
+
+#[derive(Debug, Default)]
+pub(super) struct CatchUp {
+    peers: BTreeMap<Actor, PeerStatus>,
+    fetches: BTreeMap<LimitedKey, Fetch>,
+    /// Keys to request, by peer and limit.
+    unsent: BTreeMap<(Actor, LimitId), Vec<[u8; 8]>>,
+    /// When this node last went from having no peers to having some.
+    joined_at: Option<Instant>,
+}
+
+#[derive(Debug, Default)]
+struct PeerStatus {
+    /// The peer may have usage that this node lacks.
+    expected: bool,
+    /// The status request in flight, and whether `expected` was set again after it was sent.
+    request: Option<(u32, bool)>,
+    /// When to send a status request.
+    due: Option<Instant>,
+    /// The digest of the peer's owners.
+    view: Option<u32>,
+}
+
+#[derive(Debug)]
+struct Fetch {
+    /// Peers that have not responded, and the requests sent to them.
+    pending: BTreeMap<Actor, Option<u32>>,
+    result: Fetched,
+    updated_at: Instant,
+}
+
+/// What the peers reported about a key, apart from its usage.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Fetched {
+    /// Tokens that they have reserved.
+    pub(super) reserved: u32,
+    /// One of them still considers itself the key's owner.
+    pub(super) contested: bool,
+}
+
+impl CatchUp {
+    pub(super) fn set_peers(&mut self, now: Instant, peers: impl Iterator<Item = Actor>) {
+        let mut before = std::mem::take(&mut self.peers);
+        if before.is_empty() {
+            self.joined_at = Some(now);
+        }
+        self.peers = peers.map(|peer| (peer, before.remove(&peer).unwrap_or_default())).collect();
+        self.expect_all(now);
+    }
+
+    /// Assumes that every peer may have usage which this node lacks.
+    pub(super) fn expect_all(&mut self, now: Instant) {
+        self.expect_others(now);
+        self.fetches.clear();
+        self.unsent.clear();
+    }
+
+    /// Like [`CatchUp::expect_all`], but lets the fetches in progress complete.
+    pub(super) fn expect_others(&mut self, now: Instant) {
+        self.peers.values_mut().for_each(|status| status.expect(now));
+    }
+
+    pub(super) fn record_header(&mut self, now: Instant, from: Actor, message: &UsageMessage) {
+        if message.bypassed {
+            self.expect_others(now);
+        }
+        let Some(status) = self.peers.get_mut(&from) else { return };
+        status.view = Some(message.view);
+        if message.backlog {
+            status.expect(now);
+        }
+    }
+
+    /// Sends `peer` a status request, to find out whether it is still responsive.
+    pub(super) fn ping(&mut self, now: Instant, peer: Actor) {
+        if let Some(status) = self.peers.get_mut(&peer) {
+            status.due.get_or_insert(now);
+        }
+    }
+
+    pub(super) fn record_status(&mut self, now: Instant, from: Actor, seq: u32, in_sync: bool) {
+        let Some(status) = self.peers.get_mut(&from) else { return };
+        let Some((_, outdated)) = status.request.take_if(|(sent, _)| *sent == seq) else { return };
+        status.expected &= outdated || !in_sync;
+        status.due = status.expected.then_some(now + STATUS_INTERVAL);
+    }
+
+    pub(super) fn record_status_failure(&mut self, to: Actor, seq: u32) {
+        if let Some(status) = self.peers.get_mut(&to) {
+            status.request.take_if(|(sent, _)| *sent == seq);
+        }
+    }
+
+    pub(super) fn record_fetched(
+        &mut self,
+        now: Instant,
+        (from, seq): (Actor, u32),
+        limit: u64,
+        keys: &[[u8; 8]],
+        rows: &[FetchedRow],
+    ) {
+        for (index, key) in keys.iter().enumerate() {
+            let id = (LimitId(limit), KeyHash(u64::from_be_bytes(*key)));
+            let Some(fetch) = self.fetches.get_mut(&id) else { continue };
+            if fetch.pending.get(&from) != Some(&Some(seq)) {
+                continue;
+            }
+            let Some(row) = rows.get(index) else {
+                // The response had no room for this key.
+                self.unsent.entry((from, id.0)).or_default().push(*key);
+                continue;
+            };
+            fetch.pending.remove(&from);
+            fetch.result.reserved += u32::from(row.reserved);
+            fetch.result.contested |= row.is_owner;
+            fetch.updated_at = now;
+        }
+    }
+
+    /// Abandons fetches whose request failed. The next claim starts them again.
+    pub(super) fn cancel_fetches(&mut self, limit: u64, keys: &[[u8; 8]]) {
+        for key in keys {
+            self.fetches.remove(&(LimitId(limit), KeyHash(u64::from_be_bytes(*key))));
+        }
+    }
+
+    /// Whether this node joined so recently that it may not know all members.
+    pub(super) fn has_just_joined(&self, now: Instant) -> bool {
+        self.joined_at.is_none_or(|at| now < at + Duration::from_secs(2))
+    }
+
+    pub(super) fn due(&self) -> Option<Instant> {
+        let idle = self.peers.values().filter(|status| status.request.is_none());
+        idle.filter_map(|status| status.due).min()
+    }
+}
+
+impl PeerStatus {
+    fn expect(&mut self, now: Instant) {
+        self.expected = true;
+        self.due.get_or_insert(now);
+        if let Some((_, outdated)) = &mut self.request {
+            *outdated = true;
+        }
+    }
+}
+
+impl LimitSync {
+    /// Whether the limits are loaded, and every responsive peer agrees with this node about the owners.
+    pub fn is_ready(&self) -> bool {
+        let agrees = |(peer, status): (&Actor, &PeerStatus)| {
+            !self.peers.is_responsive(*peer) || status.view == Some(self.owners.digest())
+        };
+        self.catalog.is_some() && (!self.is_active() || self.catch_up.peers.iter().all(agrees))
+    }
+
+    /// Returns `None` while `key` is being fetched from the peers that may have newer usage.
+    pub(super) fn fetch(&mut self, now: Instant, key: LimitedKey) -> Option<Fetched> {
+        let ttl = self.fetch_ttl();
+        let CatchUp { peers, fetches, unsent, .. } = &mut self.catch_up;
+        match fetches.get(&key) {
+            Some(fetch) if !fetch.pending.is_empty() => return None,
+            Some(fetch) if now < fetch.updated_at + ttl => return Some(fetch.result),
+            _ => {}
+        }
+        let sources = peers
+            .iter()
+            .filter(|(peer, status)| status.expected && self.peers.is_responsive(**peer));
+        let sources: BTreeSet<Actor> = sources.map(|(peer, _)| *peer).collect();
+        if sources.is_empty() {
+            return Some(Fetched::default());
+        }
+        for peer in &sources {
+            unsent.entry((*peer, key.0)).or_default().push(key.1.0.to_be_bytes());
+        }
+        let pending = sources.into_iter().map(|peer| (peer, None)).collect();
+        fetches.insert(key, Fetch { pending, result: Fetched::default(), updated_at: now });
+        None
+    }
+
+    pub(super) fn send_fetches(&mut self, now: Instant) {
+        for ((peer, limit), keys) in std::mem::take(&mut self.catch_up.unsent) {
+            for keys in keys.chunks(MAX_FETCHED) {
+                let seq = self.peers.send(now, peer, Request::Fetch(limit.0, keys.to_vec()));
+                for key in keys {
+                    let id = (limit, KeyHash(u64::from_be_bytes(*key)));
+                    if let Some(fetch) = self.catch_up.fetches.get_mut(&id) {
+                        fetch.pending.insert(peer, Some(seq));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Polls the peers that are not in sync, and probes those that are unresponsive.
+    pub(super) fn send_status_requests(&mut self, now: Instant) {
+        if !self.is_active() {
+            return;
+        }
+        for (peer, status) in &mut self.catch_up.peers {
+            if !self.peers.is_responsive(*peer) {
+                status.due.get_or_insert(now);
+            }
+            let is_legacy = self.peers.support(*peer) == Support::Legacy;
+            if !is_legacy && status.due.is_some_and(|due| due > now + STATUS_INTERVAL) {
+                status.due = Some(now);
+            }
+            if status.request.is_none() && status.due.is_some_and(|due| now >= due) {
+                status.request = Some((self.peers.send(now, *peer, Request::Status), false));
+                status.due = Some(if is_legacy { now + LEGACY_INTERVAL } else { now });
+            }
+        }
+    }
+
+    pub(super) fn forget_fetches(&mut self, now: Instant) {
+        let ttl = self.fetch_ttl();
+        self.catch_up
+            .fetches
+            .retain(|_, fetch| !fetch.pending.is_empty() || now < fetch.updated_at + ttl);
+    }
+
+    fn fetch_ttl(&self) -> Duration {
+        FETCH_TTL.max(3 * self.peers.slowest_rtt())
+    }
+}

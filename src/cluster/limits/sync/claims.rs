@@ -1,0 +1,259 @@
+//! The requester's side of an exact limit: obtains tokens for this node's workers, and reports to the
+//! owners what became of them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use super::LimitSync;
+use crate::base::{Actor, KeyHash, LimitId};
+use crate::cluster::limits::LimitedKey;
+use crate::cluster::limits::claim::{Claim, Targets};
+use crate::cluster::limits::links::Support;
+use crate::cluster::limits::owners::KeyOwners;
+use crate::cluster::limits::requests::RequestId;
+use crate::cluster::wire::usage::{ClaimRow, GrantRow, LimitInfo, MAX_CLAIMS, Request, Response};
+use crate::traffic::cluster_api::{TokenOutcome, TokenUse};
+use crate::traffic::{LevelSink, OwnerReply, UsageReport, UsageSource};
+
+/// How long admissions are collected before they are reported. Their reservations cover them meanwhile.
+const REPORT_DELAY: Duration = Duration::from_millis(2);
+
+#[derive(Debug, Default)]
+pub(super) struct Claims {
+    /// Each claim, and its entry in `timers`.
+    open: BTreeMap<LimitedKey, (Claim, Option<Instant>)>,
+    /// Claims that have changed since they were last advanced.
+    changed: BTreeSet<LimitedKey>,
+    timers: BTreeSet<(Instant, LimitedKey)>,
+    /// When the next batch of admissions is reported.
+    next_report: Option<Instant>,
+    pub(super) replies: Vec<(RequestId, OwnerReply)>,
+}
+
+impl Claims {
+    pub(super) fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+
+    pub(super) fn has_work(&self) -> bool {
+        !self.changed.is_empty() || !self.replies.is_empty()
+    }
+
+    pub(super) fn due(&self) -> Option<Instant> {
+        self.timers.first().map(|(at, _)| *at)
+    }
+
+    /// Returns the claim on the key of `report`, which is created if needed, and schedules it.
+    pub(super) fn edit(&mut self, now: Instant, report: UsageReport) -> &mut Claim {
+        let key = (report.limit, report.key);
+        self.changed.insert(key);
+        &mut self.open.entry(key).or_insert_with(|| (Claim::new(now, report), None)).0
+    }
+
+    pub(super) fn postpone(&mut self, stall: Duration) {
+        self.open.values_mut().for_each(|(claim, _)| claim.postpone(stall));
+    }
+
+    pub(super) fn record_failure(
+        &mut self,
+        (to, seq): (Actor, u32),
+        limit: &LimitInfo,
+        rows: &[ClaimRow],
+    ) {
+        for key in rows.iter().map(|row| key_of(limit, row)) {
+            if let Some((claim, _)) = self.open.get_mut(&key) {
+                claim.record_failure(to, seq);
+                self.changed.insert(key);
+            }
+        }
+    }
+
+    /// Sets the claim's timer, or removes the claim if it is finished.
+    fn reschedule(&mut self, now: Instant, key: LimitedKey) {
+        let Some((claim, timer)) = self.open.get_mut(&key) else { return };
+        let due = claim.due(now);
+        if let Some(at) = std::mem::replace(timer, due) {
+            self.timers.remove(&(at, key));
+        }
+        match due {
+            Some(at) => _ = self.timers.insert((at, key)),
+            None => _ = self.open.remove(&key),
+        }
+    }
+}
+
+impl LimitSync {
+    /// Requests a token for a worker. The reply appears in [`LimitSync::take_replies`].
+    pub fn request_token(&mut self, now: Instant, id: RequestId, report: UsageReport) {
+        self.detect_stall(now);
+        let claim = self.claims.edit(now, report);
+        claim.report.level = report.level;
+        claim.waiting.push_back((id, now));
+    }
+
+    /// Releases a token that was granted to a request which no longer waits for it.
+    pub fn release_token(&mut self, now: Instant, report: UsageReport) {
+        let outcome = TokenOutcome { token: TokenUse::Released, report };
+        self.claims.edit(now, report).record_outcome(outcome, now);
+    }
+
+    /// Takes the replies to the workers' requests.
+    pub fn take_replies(&mut self) -> Vec<(RequestId, OwnerReply)> {
+        std::mem::take(&mut self.claims.replies)
+    }
+
+    pub(super) fn take_outcomes(
+        &mut self,
+        now: Instant,
+        usage: &dyn UsageSource,
+        levels: &dyn LevelSink,
+    ) {
+        let mut outcomes = Vec::new();
+        usage.take_outcomes(&mut outcomes);
+        for outcome in outcomes {
+            let key = (outcome.report.limit, outcome.report.key);
+            let authority = self.exact_authority(now, key);
+            // An admission that only this node knows about would be lost with it.
+            let reserved_on_peer = outcome.token == TokenUse::Taken && authority != Some(self.own);
+            let batch =
+                self.claims.next_report.filter(|at| *at > now).unwrap_or(now + REPORT_DELAY);
+            self.claims.next_report = Some(batch);
+            let report_at = if reserved_on_peer { batch } else { now };
+            self.claims.edit(now, outcome.report).record_outcome(outcome, report_at);
+            if outcome.token != TokenUse::Released {
+                self.totals.reported += 1;
+                self.report_to_legacy_owners(now, &outcome.report, authority, levels);
+            }
+        }
+    }
+
+    /// Sends the rows of all claims that have changed or are due.
+    pub(super) fn advance_claims(&mut self, now: Instant, levels: &dyn LevelSink) {
+        self.expire_legacy_requests(now);
+        let due = self.claims.timers.iter().take_while(|(at, _)| *at <= now);
+        self.claims.changed.extend(due.map(|(_, key)| *key));
+        // Claims on this node's own keys are served immediately, and then need another pass.
+        while !self.claims.changed.is_empty() {
+            let mut batches: BTreeMap<(Actor, LimitId), Vec<ClaimRow>> = BTreeMap::new();
+            for key in std::mem::take(&mut self.claims.changed) {
+                for (to, row) in self.advance_claim(now, key, levels) {
+                    batches.entry((to, key.0)).or_default().push(row);
+                }
+                self.claims.reschedule(now, key);
+            }
+            for ((to, limit), rows) in batches {
+                let Some(info) = self.limit_info(now, limit, levels) else { continue };
+                rows.chunks(MAX_CLAIMS)
+                    .for_each(|rows| self.send_claims(now, to, &info, rows, levels));
+            }
+        }
+    }
+
+    /// Applies an owner's decisions to the claims that were sent in one request.
+    pub(super) fn apply_grants<'a>(
+        &mut self,
+        now: Instant,
+        request: (Actor, u32),
+        (info, window_left): (&LimitInfo, u64),
+        rows: impl Iterator<Item = (&'a ClaimRow, GrantRow)>,
+        levels: &dyn LevelSink,
+    ) {
+        let Some(meter) = self.meter(LimitId(info.id), levels) else { return };
+        let same_window =
+            meter.same_window(self.table_time(now).ticks, Duration::from_millis(window_left));
+        for (row, grant) in rows {
+            let key = key_of(info, row);
+            let Some((claim, _)) = self.claims.open.get_mut(&key) else { continue };
+            // Usage from another window must not be cached for this node's window.
+            let level = meter.burst() - if same_window { f64::from(grant.used) } else { 0.0 };
+            self.claims.replies.extend(claim.record_grant(now, request, grant, level));
+            self.claims.changed.insert(key);
+        }
+    }
+
+    fn advance_claim(
+        &mut self,
+        now: Instant,
+        key: LimitedKey,
+        levels: &dyn LevelSink,
+    ) -> Vec<(Actor, ClaimRow)> {
+        let spec = levels.limit_spec(key.0, self.began);
+        let authority = self.exact_authority(now, key);
+        let targets = self.owners.of(key.0, key.1).map(|owners| self.targets(owners, authority));
+        let Some((claim, timer)) = self.claims.open.get_mut(&key) else { return Vec::new() };
+        let (Some(spec), Some(targets)) = (spec, targets) else {
+            // A reload has removed the limit.
+            self.claims
+                .replies
+                .extend(claim.waiting.drain(..).map(|(id, _)| (id, OwnerReply::Nobody)));
+            timer.map(|at| self.claims.timers.remove(&(at, key)));
+            self.claims.open.remove(&key);
+            return Vec::new();
+        };
+        self.claims.replies.extend(claim.expire(now).map(|id| (id, OwnerReply::Nobody)));
+        let cached = claim.report.level.map_or(0.0, |level| spec.meter.burst() as f32 - level);
+        let is_responsive = |node| node == self.own || self.peers.is_responsive(node);
+        let rows = claim.rows_to_send(now, &targets, is_responsive, cached);
+        if targets.authority.is_none() {
+            let (report, waiting) = (claim.report, std::mem::take(&mut claim.waiting));
+            for (id, _) in waiting {
+                self.request_legacy_token(now, (id, authority), report, spec.algorithm.into());
+            }
+        }
+        rows
+    }
+
+    fn send_claims(
+        &mut self,
+        now: Instant,
+        to: Actor,
+        info: &LimitInfo,
+        rows: &[ClaimRow],
+        levels: &dyn LevelSink,
+    ) {
+        let seq = match to == self.own {
+            true => self.peers.next_seq(),
+            false => self.peers.send(now, to, Request::Claims(*info, rows.to_vec())),
+        };
+        for row in rows {
+            if let Some((claim, _)) = self.claims.open.get_mut(&key_of(info, row)) {
+                claim.record_sent(to, seq);
+            }
+        }
+        if to == self.own
+            && let Response::Grants { window_left, rows: grants } =
+                self.serve_claims(now, (to, seq, true), info, rows, levels)
+        {
+            self.apply_grants(now, (to, seq), (info, window_left), rows.iter().zip(grants), levels);
+        }
+    }
+
+    /// The node that grants the tokens of `key`: the highest-ranked member that is responsive.
+    fn exact_authority(&self, now: Instant, (limit, key): LimitedKey) -> Option<Actor> {
+        let usable = |member| match self.peers.support(member) {
+            Support::Legacy => {
+                let owners = self.owners.of(limit, key).filter(|owners| owners.primary == member);
+                let backup = owners.and_then(|owners| owners.backup);
+                !self.given_up(now, member)
+                    && backup.is_none_or(|backup| !self.stands_in(now, member, backup))
+            }
+            _ => member == self.own || self.peers.is_responsive(member),
+        };
+        self.owners.first_usable(limit, key, usable)
+    }
+
+    fn targets(&self, owners: KeyOwners, authority: Option<Actor>) -> Targets {
+        let is_legacy = |node: &Actor| self.peers.support(*node) == Support::Legacy;
+        let is_responsive = |node: &Actor| *node == self.own || self.peers.is_responsive(*node);
+        Targets {
+            authority: authority.filter(|node| !is_legacy(node)),
+            failover: authority != Some(owners.primary),
+            owners: [Some(owners.primary), owners.backup].map(|owner| owner.filter(is_responsive)),
+            owner_missing: owners.iter().any(|owner| !is_responsive(&owner) && !is_legacy(&owner)),
+        }
+    }
+}
+
+fn key_of(limit: &LimitInfo, row: &ClaimRow) -> LimitedKey {
+    (LimitId(limit.id), KeyHash(u64::from_be_bytes(row.key)))
+}

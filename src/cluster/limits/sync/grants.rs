@@ -1,0 +1,211 @@
+//! The owner's side of an exact limit: counts reported admissions and reserves tokens.
+
+use std::time::{Duration, Instant};
+
+use super::LimitSync;
+use crate::base::{Actor, KeyHash, LimitId};
+use crate::cluster::limits::LimitedKey;
+use crate::cluster::limits::owner_table::KeyCopy;
+use crate::cluster::limits::reservations::Reservation;
+use crate::cluster::wire::usage::{ClaimRow, GrantRow, LimitInfo, Response};
+use crate::traffic::LevelSink;
+use crate::traffic::limiter::meter::Meter;
+
+/// A level this close to a whole token counts as that token. Levels travel as 32-bit floats.
+const ROUNDING: f64 = 1e-4;
+
+impl LimitSync {
+    /// Handles the claims that `from` sent in request `seq`. `from` may be this node.
+    pub(super) fn serve_claims(
+        &mut self,
+        now: Instant,
+        (from, seq, same_view): (Actor, u32, bool),
+        info: &LimitInfo,
+        claims: &[ClaimRow],
+        levels: &dyn LevelSink,
+    ) -> Response {
+        let Some((limit, meter)) = self.table_for(now, info, levels) else {
+            let retry = GrantRow { retry: true, ..GrantRow::default() };
+            return Response::Grants { window_left: 0, rows: vec![retry; claims.len()] };
+        };
+        if let Some(table) = self.tables.get_mut(&limit) {
+            table.exact = true;
+        }
+        let ticks = self.table_time(now).ticks;
+        let same_window = meter.same_window(ticks, Duration::from_millis(info.window_left));
+        // A requester that uses the limit's previous ID selects other owners.
+        let renamed = limit.0 != info.id;
+        let same_view = same_view && !renamed;
+        let serve = |claim: &ClaimRow| {
+            let cached = if same_window { claim.cached } else { 0.0 };
+            let claim = ClaimRow { cached, force: claim.force || renamed, ..*claim };
+            let key = (limit, KeyHash(u64::from_be_bytes(claim.key)));
+            let added = claim.fresh > 0
+                && self.count_admissions(
+                    now,
+                    &meter,
+                    (key, from),
+                    (claim.total, claim.fresh),
+                    levels,
+                );
+            if claim.forward || (added && !same_view) {
+                self.forward(key, None);
+            }
+            self.reserve(now, &meter, (key, from), (seq, same_view), &claim)
+        };
+        let rows = claims.iter().map(serve).collect();
+        Response::Grants { window_left: meter.window_left(ticks).as_millis() as u64, rows }
+    }
+
+    /// Ends reservations that their holders no longer renew. If the holder is gone, its tokens count as
+    /// used, because it has probably admitted the requests.
+    pub(super) fn expire_reservations(&mut self, now: Instant, levels: &dyn LevelSink) {
+        self.reservations.forget_finished(now);
+        let overdue = |(_, holder, reservation): &(LimitedKey, Actor, Reservation)| {
+            *holder != self.own && now >= reservation.at + self.peers.timeout(*holder)
+        };
+        let overdue: Vec<_> = self.reservations.iter().filter(overdue).collect();
+        for (key, holder, reservation) in overdue {
+            let Reservation { total, tokens, at, .. } = reservation;
+            if !self.peers.is_responsive(holder) {
+                if let Some(meter) = self.meter(key.0, levels) {
+                    self.count_admissions(
+                        now,
+                        &meter,
+                        (key, holder),
+                        (total.wrapping_add(tokens), tokens),
+                        levels,
+                    );
+                    self.forward(key, None);
+                }
+            } else if now < at + 6 * self.peers.timeout(holder) {
+                self.catch_up.ping(now, holder);
+                continue;
+            }
+            self.reservations.set(
+                key,
+                holder,
+                Reservation { tokens: 0, granted: 0, at: now, ..reservation },
+            );
+        }
+    }
+
+    /// Counts a node's latest `fresh` admissions. Returns whether any were new.
+    fn count_admissions(
+        &mut self,
+        now: Instant,
+        meter: &Meter,
+        (key, node): (LimitedKey, Actor),
+        (total, fresh): (u32, u32),
+        levels: &dyn LevelSink,
+    ) -> bool {
+        let granted_at = self.reservations.get(key, node).map_or(now, |reservation| reservation.at);
+        let times = (self.table_time(now), self.table_time(granted_at));
+        let Some(reporter) = self.reporters.number(now, node) else { return false };
+        let Some(table) = self.tables.get_mut(&key.0) else { return false };
+        let Some(slot) =
+            table.keys.count_admissions(times, meter, (key.1, reporter), (total, fresh))
+        else {
+            return false;
+        };
+        self.changes += 1;
+        if self.is_primary(key) {
+            // Lets a node that is later cut off reject this client from its local table.
+            self.check_low(now, key.0, meter, slot, levels);
+        }
+        true
+    }
+
+    /// Replaces the reservation of `node` with its held tokens plus the wanted tokens that are free.
+    fn reserve(
+        &mut self,
+        now: Instant,
+        meter: &Meter,
+        (key, node): (LimitedKey, Actor),
+        (seq, same_view): (u32, bool),
+        claim: &ClaimRow,
+    ) -> GrantRow {
+        let duplicate = self.reservations.duplicate(key, node, seq);
+        let decides = claim.wanted > 0 && duplicate.is_none();
+        let elsewhere =
+            decides.then(|| self.prepare_to_grant(now, key, claim.force, same_view)).flatten();
+        if elsewhere.is_some() {
+            self.adopt_cached_usage(now, meter, key, claim.cached);
+        }
+        let level = self.level(now, key.0, key.1, meter).unwrap_or(meter.burst())
+            + f64::from(self.prepaid(now, key, node, claim.total));
+        let reserved =
+            [self.reservations.reserved(key, Some(node)), elsewhere.unwrap_or(0), claim.held];
+        let free = level - reserved.into_iter().map(f64::from).sum::<f64>();
+        let granted = match (duplicate, elsewhere) {
+            (Some(granted), _) => granted,
+            (None, Some(_)) => ((free + ROUNDING) as u32).min(claim.wanted),
+            (None, None) => 0,
+        };
+        if duplicate.is_none()
+            && (claim.wanted > 0 || claim.held > 0 || self.reservations.get(key, node).is_some())
+        {
+            let tokens = claim.held.saturating_add(granted);
+            self.reservations.set(
+                key,
+                node,
+                Reservation { seq, total: claim.total, tokens, granted, at: now },
+            );
+        }
+        // Only used tokens justify a denial. Reserved tokens may still be released.
+        let denied = elsewhere.is_some() && level + ROUNDING < 1.0;
+        let used = meter.burst() - if granted > 0 { free } else { level };
+        GrantRow { granted, used: used as f32, retry: granted < claim.wanted && !denied }
+    }
+
+    /// Returns the tokens that are reserved on other nodes, or `None` if this node must not grant yet.
+    fn prepare_to_grant(
+        &mut self,
+        now: Instant,
+        key: LimitedKey,
+        force: bool,
+        same_view: bool,
+    ) -> Option<u32> {
+        let may_miss_members = !same_view && self.catch_up.has_just_joined(now);
+        if !force && (may_miss_members || !self.is_primary(key)) {
+            return None;
+        }
+        if force && !same_view {
+            self.catch_up.expect_others(now);
+        }
+        self.fetch(now, key)
+            .filter(|fetched| force || !fetched.contested)
+            .map(|fetched| fetched.reserved)
+    }
+
+    /// If no owner has a record of the key, both were lost, and the requester's cache is the best source.
+    fn adopt_cached_usage(
+        &mut self,
+        now: Instant,
+        meter: &Meter,
+        (limit, key): LimitedKey,
+        used: f32,
+    ) {
+        let table_time = self.table_time(now);
+        let Some(table) = self.tables.get_mut(&limit) else { return };
+        if used > 0.0 && used.is_finite() && table.keys.level_of(table_time, meter, key).is_none() {
+            table.keys.merge_copy(table_time, meter, &KeyCopy { key, used, totals: Vec::new() });
+            self.forward((limit, key), None);
+        }
+    }
+
+    fn prepaid(
+        &mut self,
+        now: Instant,
+        (limit, key): (LimitId, KeyHash),
+        node: Actor,
+        total: u32,
+    ) -> u32 {
+        let table = self.tables.get(&limit).zip(self.reporters.number(now, node));
+        table.map_or(0, |(table, reporter)| table.keys.prepaid(key, reporter, total))
+    }
+
+    pub(super) fn is_primary(&self, (limit, key): LimitedKey) -> bool {
+        self.owners.of(limit, key).is_some_and(|owners| owners.primary == self.own)
+    }
+}

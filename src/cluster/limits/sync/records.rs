@@ -1,0 +1,190 @@
+//! Converts between owner tables and usage records, for peers and for the usage file.
+
+use std::time::{Duration, Instant};
+
+use super::LimitSync;
+use super::handover::{MIN_REFILL, SCAN_STEP};
+use crate::base::{Actor, KeyHash, LimitId};
+use crate::cluster::limits::owner_table::KeyCopy;
+use crate::cluster::limits::usage_file::{self, Table, UsageFile, UsageFileError};
+use crate::cluster::wire::usage::{
+    FetchedRow, MAX_FETCHED, MAX_RECORD_BYTES, RecordsBuilder, Response, UsageRecords,
+};
+use crate::traffic::LevelSink;
+use crate::traffic::cluster_api::SavedBuckets;
+use crate::traffic::limiter::meter::Meter;
+
+/// A usage file that is built in small steps, so that a large table does not delay gossip.
+#[derive(Debug, Default)]
+pub struct Snapshot {
+    /// The blocks so far.
+    pub file: UsageFile,
+    /// The limit and the position in its table at which to continue.
+    next: (u64, usize),
+}
+
+impl LimitSync {
+    /// A number that changes whenever usage is added to an owner table.
+    pub fn changes(&self) -> u64 {
+        self.changes
+    }
+
+    /// Adds some more keys to `snapshot`. Returns `true` when it is complete.
+    pub fn extend_snapshot(
+        &self,
+        (now, unix_ms): (Instant, u64),
+        snapshot: &mut Snapshot,
+        levels: &dyn LevelSink,
+    ) -> bool {
+        let (first_limit, position) = snapshot.next;
+        let Some((&limit, table)) = self.tables.range(LimitId(first_limit)..).next() else {
+            return true;
+        };
+        let start = if limit.0 == first_limit { position } else { 0 };
+        let end = start + SCAN_STEP;
+        let meter = self.meter(limit, levels).unwrap_or(table.meter);
+        let mut keys = table.keys.keys_in_use(self.table_time(now), &meter, start..end, MIN_REFILL);
+        let mut left_over = None;
+        loop {
+            let (records, next) =
+                self.pack_keys(now, limit, left_over.into_iter().chain(&mut keys), levels);
+            records.iter().for_each(|records| snapshot.file.push(Table::Owned, unix_ms, records));
+            let Some(next) = next else { break };
+            left_over = Some(next);
+        }
+        let next = if end < table.keys.capacity() {
+            Some((limit.0, end))
+        } else {
+            limit.0.checked_add(1).map(|limit| (limit, 0))
+        };
+        next.map(|next| snapshot.next = next).is_none()
+    }
+
+    /// Merges a usage file into the owner tables and the local tables.
+    ///
+    /// # Errors
+    /// The file is damaged or has another format.
+    pub fn restore(
+        &mut self,
+        (now, unix_ms): (Instant, u64),
+        bytes: &[u8],
+        levels: &dyn LevelSink,
+    ) -> Result<(), UsageFileError> {
+        usage_file::read(bytes, unix_ms, |table, records| {
+            match (table, records.limit.counts.algorithm()) {
+                (Table::Owned, _) => self.merge_records(now, &records, None, levels),
+                (Table::Local, Some(algorithm)) => levels.restore_buckets(SavedBuckets {
+                    limit: LimitId(records.limit.id),
+                    algorithm,
+                    at: now,
+                    window_left: Duration::from_millis(records.limit.window_left),
+                    used: records
+                        .rows
+                        .iter()
+                        .map(|row| (KeyHash(u64::from_be_bytes(row.key)), row.used))
+                        .collect(),
+                }),
+                (Table::Local, None) => {}
+            }
+        })
+    }
+
+    /// Merges records into an owner table. With `forward_from`, the keys that they change are also
+    /// copied to their owners other than that node.
+    pub(super) fn merge_records(
+        &mut self,
+        now: Instant,
+        records: &UsageRecords,
+        forward_from: Option<Actor>,
+        levels: &dyn LevelSink,
+    ) {
+        let Some((limit, meter)) = self.table_for(now, &records.limit, levels) else { return };
+        let window_left = Duration::from_millis(records.limit.window_left);
+        if !meter.same_window(self.table_time(now).ticks, window_left) {
+            return;
+        }
+        let reporters: Vec<_> =
+            records.actors.iter().map(|actor| self.reporters.number(now, *actor)).collect();
+        for row in records.rows.iter().filter(|row| row.used.is_finite()) {
+            let totals = row.totals.iter().filter(|(.., share)| share.is_finite() && *share >= 0.0);
+            let totals = totals.filter_map(|&(index, total, share)| {
+                Some(((*reporters.get(usize::from(index))?)?, total, share))
+            });
+            let key = KeyHash(u64::from_be_bytes(row.key));
+            let copy = KeyCopy { key, used: row.used, totals: totals.collect() };
+            if self.merge_copy(now, (limit, &meter), &copy, levels) && forward_from.is_some() {
+                self.forward((limit, key), forward_from);
+            }
+        }
+    }
+
+    /// Merges one key into its owner table and the local table. Returns whether its usage grew.
+    pub(super) fn merge_copy(
+        &mut self,
+        now: Instant,
+        (limit, meter): (LimitId, &Meter),
+        copy: &KeyCopy,
+        levels: &dyn LevelSink,
+    ) -> bool {
+        let table_time = self.table_time(now);
+        let Some(table) = self.tables.get_mut(&limit) else { return false };
+        let grew = table.keys.merge_copy(table_time, meter, copy) == Some(true);
+        if let Some(level) = table.keys.level_of(table_time, meter, copy.key).filter(|_| grew) {
+            levels.apply_low_level(now, limit, copy.key, level as f32);
+            self.changes += 1;
+        }
+        grew
+    }
+
+    /// Responds with the usage of as many of the first `keys` as fit in a datagram.
+    pub(super) fn serve_fetch(
+        &self,
+        now: Instant,
+        limit: u64,
+        keys: &[[u8; 8]],
+        levels: &dyn LevelSink,
+    ) -> Response {
+        /// Maximum encoded size of a [`FetchedRow`].
+        const ROW_BYTES: usize = 4;
+        let (limit, table_time) = (self.resolve(limit), self.table_time(now));
+        let table = self.tables.get(&limit).zip(self.meter(limit, levels));
+        let size = MAX_RECORD_BYTES - MAX_FETCHED * ROW_BYTES;
+        let mut builder =
+            self.limit_info(now, limit, levels).map(|info| RecordsBuilder::new(info, size));
+        let mut rows = Vec::new();
+        for key in keys.iter().take(MAX_FETCHED).map(|key| KeyHash(u64::from_be_bytes(*key))) {
+            let copy = table.and_then(|(table, meter)| table.keys.copy_of(table_time, &meter, key));
+            if let Some((copy, builder)) = copy.zip(builder.as_mut()) {
+                let mut totals = self.named_totals(&copy);
+                totals.truncate(RecordsBuilder::MAX_TOTALS);
+                if !builder.push(key.0, copy.used, &totals) {
+                    break;
+                }
+            }
+            let reserved =
+                self.reservations.reserved((limit, key), None).try_into().unwrap_or(u16::MAX);
+            rows.push(FetchedRow { reserved, is_owner: self.is_primary((limit, key)) });
+        }
+        Response::Fetched(rows, builder.and_then(RecordsBuilder::finish))
+    }
+
+    /// Copies the levels of an owner table to the local table, which is about to decide on its own.
+    pub(super) fn apply_own_levels(&self, now: Instant, limit: LimitId, levels: &dyn LevelSink) {
+        let Some((table, meter)) = self.tables.get(&limit).zip(self.meter(limit, levels)) else {
+            return;
+        };
+        let table_time = self.table_time(now);
+        for key in table.keys.keys_in_use(table_time, &meter, 0..usize::MAX, MIN_REFILL) {
+            if let Some(level) = table.keys.level_of(table_time, &meter, key) {
+                levels.apply_low_level(now, limit, key, level as f32);
+            }
+        }
+    }
+
+    /// The totals of `copy`, with actors in place of reporter numbers.
+    pub(super) fn named_totals(&self, copy: &KeyCopy) -> Vec<(Actor, u32, f32)> {
+        let named =
+            |&(reporter, total, share)| Some((self.reporters.actor(reporter)?, total, share));
+        copy.totals.iter().filter_map(named).collect()
+    }
+}
