@@ -101,6 +101,8 @@ pub(crate) struct Host {
     pub(crate) fake_limiter: Arc<FakeLimiter>,
     /// Instead of `fake_limiter`, where the fabric has a limit.
     pub(crate) limiter: Option<Arc<Limiter>>,
+    /// The limits of its next process, if a test provides them.
+    pub(crate) registry: Option<Arc<LimiterRegistry>>,
     /// Whether its workers have something urgent for the machine.
     urgent: Arc<AtomicBool>,
     pub(crate) verdicts: Arc<LocalVerdicts>,
@@ -358,6 +360,7 @@ impl Fabric {
             machine: None,
             fake_limiter: Arc::default(),
             limiter: None,
+            registry: None,
             urgent: Arc::default(),
             verdicts: Arc::default(),
             permits: Arc::default(),
@@ -432,13 +435,14 @@ impl Fabric {
         if let Some(plan) = &self.limit {
             let origin = ClockOrigin { at: self.now, unix_ms: setup.unix_ms };
             let limiter = Arc::new(Limiter::new(plan.clone(), 7, setup.seed, origin));
-            let limits = Arc::new(LimiterRegistry::new());
-            limits.replace(vec![Arc::clone(&limiter)]);
+            host.registry.insert(Arc::default()).replace(vec![Arc::clone(&limiter)]);
+            host.limiter = Some(limiter);
+        }
+        if let Some(limits) = &host.registry {
             let urgent = Arc::clone(&host.urgent);
             limits.on_urgent(Box::new(move || urgent.store(true, Ordering::Relaxed)));
             deps.usage = limits.clone();
-            deps.levels = limits;
-            host.limiter = Some(limiter);
+            deps.levels = limits.clone();
         }
         deps.verdicts = host.verdicts.clone();
         deps.permits = host.permits.clone();

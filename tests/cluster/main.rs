@@ -26,6 +26,7 @@ mod permits;
 #[path = "../support/ports.rs"]
 mod ports;
 mod push_pull;
+mod quotas;
 mod released;
 mod scenarios;
 mod sealed;

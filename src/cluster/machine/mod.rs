@@ -30,7 +30,7 @@ use rand::{Rng, SeedableRng};
 
 use super::anti_entropy::AntiEntropy;
 use super::calls::pending::PendingCalls;
-use super::limits::requests::{PendingRequests, RequestId};
+use super::limits::requests::PendingRequests;
 use super::limits::sync::LimitSync;
 use super::membership::driver::Driver;
 use super::membership::identity::Identity;

@@ -10,7 +10,7 @@ use crate::base::{KeyHash, LimitId, time};
 use crate::traffic::textbook::{self, Central};
 use crate::traffic::{
     Algorithm, ClusterSize, LevelSink, LimitKey, LimitPlan, LimiterRegistry, OwnerReply, Quota,
-    UsageReport, UsageSource,
+    UsageSource,
 };
 
 const MS: Duration = Duration::from_millis(1);

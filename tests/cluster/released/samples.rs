@@ -20,6 +20,10 @@ use tidegate::cluster::wire::records::{
     HealthPart, HealthRow, Join, Leaving, LoadRows, Meta, OtherTime, Question, Record, Refused,
     SessionChallenge, StateDigest, TicketRow, TicketsDigest, ViewDigest, ViewPart,
 };
+use tidegate::cluster::wire::usage::{
+    Body, ClaimRow, FetchedRow, GrantRow, LimitInfo, Relay, Request, Response, UsageMessage,
+    UsageRecords, UsageRow,
+};
 
 /// The year 2096.
 pub(super) const FAR_MS: u64 = 4_000_000_000_000;
@@ -240,7 +244,61 @@ pub(super) fn sample_records() -> Vec<(&'static str, Record)> {
                 rows: vec![KeyRecordRow { key: KEY, level: 1.5, totals: vec![(0, 300)] }; 2],
             }),
         ),
+        ("usage-status", usage(Body::Request(Request::Status))),
+        ("usage-claims", usage(Body::Request(Request::Claims(LIMIT, vec![CLAIM])))),
+        ("usage-fetch", usage(Body::Request(Request::Fetch(9, vec![KEY])))),
+        ("usage-store", usage(Body::Request(Request::Store(usage_records())))),
+        ("usage-stale", usage(Body::Response(Response::Stale))),
+        ("usage-in-sync", usage(Body::Response(Response::Status { in_sync: true }))),
+        (
+            "usage-grants",
+            usage(Body::Response(Response::Grants { window_left: 500, rows: vec![GRANT] })),
+        ),
+        (
+            "usage-fetched",
+            usage(Body::Response(Response::Fetched(vec![FETCHED], Some(usage_records())))),
+        ),
+        ("usage-stored", usage(Body::Response(Response::Stored))),
     ]
+}
+
+const LIMIT: LimitInfo = LimitInfo {
+    id: 9,
+    counts: Counts::Window { limit: 10, length: 60_000 },
+    max_keys: 4096,
+    window_left: 500,
+};
+const CLAIM: ClaimRow = ClaimRow {
+    key: KEY,
+    total: 300,
+    fresh: 1,
+    cached: 1.5,
+    held: 2,
+    wanted: 3,
+    force: true,
+    forward: false,
+};
+const GRANT: GrantRow = GrantRow { granted: 2, used: 1.5, retry: true };
+const FETCHED: FetchedRow = FetchedRow { reserved: 2, is_owner: true };
+
+fn usage(body: Body) -> Record {
+    let relay = Some(Relay { from: OWN, to: PEER });
+    Record::Usage(UsageMessage {
+        relay,
+        seq: 1,
+        sent_at: 2,
+        epoch: 3,
+        peer_epoch: 4,
+        view: 5,
+        backlog: true,
+        bypassed: false,
+        body,
+    })
+}
+
+fn usage_records() -> UsageRecords {
+    let rows = vec![UsageRow { key: KEY, used: 1.5, totals: vec![(0, 300, 1.5)] }];
+    UsageRecords { limit: LIMIT, actors: vec![PEER], rows }
 }
 
 /// The state of a node: two peers, and overrides of every kind.

@@ -218,7 +218,7 @@ fn a_granted_token_is_counted_once_however_it_is_reported() {
     let report = |total| CounterReport { total, tenure: total, recent: total };
     // Three requests at once, of a reporter that has spent nothing yet, then what it spent.
     for left in [4.0, 3.0, 2.0] {
-        let (granted, level) = table.grant(at(0), &meter, (KEY, A), report(0), None).unwrap();
+        let (granted, level) = table.grant(at(0), &meter, (KEY, A), report(0), None, 0).unwrap();
         assert!(granted && (level - left).abs() < 0.01);
     }
     for total in [1, 2, 3] {
@@ -227,10 +227,10 @@ fn a_granted_token_is_counted_once_however_it_is_reported() {
     assert_eq!(level(&table, &meter, 5).round(), 2.0);
     // It helped itself to one meanwhile.
     table.fold(at(6), &meter, (KEY, A, true), report(4), None).unwrap();
-    assert!(table.grant(at(7), &meter, (KEY, B), report(0), None).unwrap().0);
+    assert!(table.grant(at(7), &meter, (KEY, B), report(0), None, 0).unwrap().0);
     for reporter in [A, B, A] {
         let spent = report(if reporter == A { 4 } else { 0 });
-        let (granted, level) = table.grant(at(8), &meter, (KEY, reporter), spent, None).unwrap();
+        let (granted, level) = table.grant(at(8), &meter, (KEY, reporter), spent, None, 0).unwrap();
         assert!(!granted && level.abs() < 0.01, "{level}");
     }
 }
@@ -240,7 +240,7 @@ fn what_was_granted_and_never_taken_comes_back() {
     let (mut table, meter) = (table(), meter(0.001, 5.0));
     let report = |total| CounterReport { total, tenure: total, recent: total };
     for _ in 0..3 {
-        assert!(table.grant(at(0), &meter, (KEY, A), report(0), None).unwrap().0);
+        assert!(table.grant(at(0), &meter, (KEY, A), report(0), None, 0).unwrap().0);
     }
     // One answer came too late. At first another question may be under way.
     table.fold(at(500), &meter, (KEY, A, true), report(2), None).unwrap();
@@ -305,17 +305,17 @@ fn a_reporter_is_remembered_until_what_it_took_has_come_back() {
 
 /// A node that starts again reports under another boot, and the old one never does.
 #[test]
-fn a_reporter_that_is_no_member_any_more_is_forgotten_and_what_it_took_is_not() {
+fn a_silent_reporter_is_kept_until_the_bucket_has_refilled() {
     let (mut table, meter) = (table(), meter(10.0 / 86_400.0, 10.0));
     let (mut a, mut b) = actors();
     a.spends(&mut table, &meter, 0, 5);
     b.spends(&mut table, &meter, 0, 2);
     let mut sweep = |minute: u64| {
         (0..ROUND).for_each(|_| table.sweep(at(minute * 60_000), &meter, 2));
-        (table.has_rows_of(A), table.has_rows_of(B), level(&table, &meter, 0).round())
+        (table.has_rows_of(A), table.has_rows_of(B), table.held().0)
     };
-    assert_eq!(sweep(9), (true, true, 3.0));
-    assert_eq!(sweep(11), (false, true, 3.0));
+    assert_eq!(sweep(600), (true, true, 1));
+    assert_eq!(sweep(1440), (false, false, 0));
 }
 
 /// An old node that has forgotten a key asks for it by a total of 0.
@@ -325,7 +325,7 @@ fn a_reporter_that_has_forgotten_a_key_gives_no_tokens_back() {
     let (mut a, _) = actors();
     a.spends(&mut table, &meter, 0, 6);
     let nothing = CounterReport { total: 0, tenure: 0, recent: 0 };
-    let (granted, left) = table.grant(at(5000), &meter, (KEY, A), nothing, None).unwrap();
+    let (granted, left) = table.grant(at(5000), &meter, (KEY, A), nothing, None, 0).unwrap();
     assert_eq!((granted, left.round()), (true, 3.0));
 }
 

@@ -3,7 +3,7 @@ use parking_lot::Mutex;
 use super::limit_tables::{AGREED, FOREIGN_KEPT, MOST_FOREIGN};
 use super::*;
 use crate::base::{BootId, NodeId, time};
-use crate::cluster::wire::limits::{LevelRow, TokenReply};
+use crate::cluster::wire::limits::{Counts, LevelRow, TokenReply};
 use crate::cluster::wire::records::{Record, records};
 use crate::traffic::{Algorithm, ClusterSize, LimitSpec, Quota};
 

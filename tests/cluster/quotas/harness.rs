@@ -1,0 +1,294 @@
+//! HTTP routes with exact limits on simulated nodes, checked against an exact reference counter.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tidegate::base::LimitId;
+use tidegate::cluster::limits::requests::RequestId;
+use tidegate::cluster::limits::sync::Snapshot;
+use tidegate::cluster::machine::Input;
+use tidegate::traffic::request_limits::{
+    AwaitedRequest, RequestDecision, RequestLimit, RequestLimitPlan, RequestLimits, load_limits,
+};
+use tidegate::traffic::{Algorithm, ClockOrigin, LimitPlan, LimiterRegistry, OwnerRequest};
+
+use crate::fabric::{EPOCH_MS, Fabric, Links};
+
+pub(super) const STEP: Duration = Duration::from_millis(1);
+
+/// A route's index and a client.
+pub(super) type Client = (usize, u32);
+
+pub(super) struct Harness {
+    pub(super) fabric: Fabric,
+    routes: Vec<Vec<LimitPlan>>,
+    nodes: Vec<Node>,
+    waiting: BTreeMap<RequestId, Waiting>,
+    last_id: u64,
+    /// For each client and limit of its route: the tokens used, and when.
+    reference: BTreeMap<Client, Vec<(f64, Instant)>>,
+    pub(super) totals: Totals,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Totals {
+    pub(super) admitted: u64,
+    pub(super) rejected: u64,
+    /// Rejections of clients that had a token left in every limit.
+    pub(super) falsely_rejected: u64,
+    /// Admissions beyond a quota.
+    pub(super) extra: u64,
+    /// Rejections with more than 5% of every quota left, and admissions more than 3% beyond a quota.
+    pub(super) violations: Vec<String>,
+    pub(super) longest_wait: Duration,
+}
+
+#[derive(Default)]
+struct Node {
+    limits: Vec<Vec<Arc<RequestLimit>>>,
+    routes: Vec<&'static RequestLimits>,
+    /// The process accepts no requests before this time.
+    paused_until: Option<Instant>,
+    serving: bool,
+    usage_file: Option<Vec<u8>>,
+}
+
+struct Waiting {
+    node: usize,
+    client: Client,
+    since: Instant,
+    request: AwaitedRequest<'static>,
+    query: (usize, OwnerRequest),
+}
+
+impl Harness {
+    pub(super) fn new(seed: u64, links: Links, nodes: usize, routes: Vec<Vec<LimitPlan>>) -> Self {
+        let mut fabric = Fabric::new(seed, links);
+        fabric.keeps_disks = true;
+        let (waiting, reference, totals) = Default::default();
+        let mut harness =
+            Harness { fabric, routes, nodes: Vec::new(), waiting, last_id: 0, reference, totals };
+        (0..nodes).for_each(|_| _ = harness.add_node());
+        harness.run_until("the cluster forms", |harness| harness.is_whole());
+        harness
+    }
+
+    pub(super) fn add_node(&mut self) -> usize {
+        self.nodes.push(Node::default());
+        let node = self.fabric.host();
+        self.start(node);
+        node
+    }
+
+    /// Starts a process, which restores the usage file that its predecessor saved.
+    pub(super) fn start(&mut self, node: usize) {
+        let seeds = self.fabric.hosts.iter().map(|host| host.source).collect();
+        self.fabric.hosts[node].seeds = seeds;
+        self.fabric.hosts[node].registry = Some(Arc::new(LimiterRegistry::new()));
+        self.fabric.start(node);
+        let usage_file = self.nodes[node].usage_file.take();
+        if let Some((bytes, machine)) =
+            usage_file.as_ref().zip(self.fabric.hosts[node].machine.as_mut())
+        {
+            machine.restore_usage(self.fabric.now, bytes).expect("a valid file");
+        }
+        self.nodes[node] = Node { usage_file, ..Node::default() };
+        self.reload(node, false);
+    }
+
+    /// Loads the limits of `node`, optionally with each list reversed.
+    pub(super) fn reload(&mut self, node: usize, reversed: bool) {
+        let at = self.fabric.now;
+        let origin =
+            ClockOrigin { at, unix_ms: EPOCH_MS + (at - self.fabric.began).as_millis() as u64 };
+        let previous = std::mem::take(&mut self.nodes[node].limits);
+        let previous = previous.iter().flatten().collect();
+        let load = |(route, limits): (usize, &Vec<LimitPlan>)| {
+            let mut limits = limits.clone();
+            if reversed {
+                limits.reverse();
+            }
+            let plan = |(position, limit): (usize, LimitPlan)| RequestLimitPlan {
+                name: position.to_string().into(),
+                limit: LimitPlan { id: LimitId((100 * route + position) as u64), ..limit },
+                header: None,
+                per_user: false,
+                told: false,
+            };
+            let plans: Vec<_> = limits.into_iter().enumerate().map(plan).collect();
+            load_limits(&plans, &previous, origin, |plan| {
+                RequestLimit::new(plan, (7, node as u64), origin, |_| {})
+            })
+        };
+        let limits: Vec<Vec<_>> = self.routes.iter().enumerate().map(load).collect();
+        let limiters = limits.iter().flatten().map(|limit| Arc::clone(limit.limiter())).collect();
+        self.fabric.hosts[node].registry.as_ref().expect("a started node").replace(limiters);
+        // Waiting requests borrow their route for longer than any scope here.
+        let leak = |limits: &Vec<_>| &*Box::leak(Box::new(RequestLimits::new(limits.clone())));
+        self.nodes[node].routes = limits.iter().map(leak).collect();
+        self.nodes[node].limits = limits;
+    }
+
+    pub(super) fn kill(&mut self, node: usize) {
+        self.fabric.kill(node);
+        self.nodes[node].serving = false;
+        self.waiting.retain(|_, waiting| waiting.node != node);
+    }
+
+    pub(super) fn freeze(&mut self, node: usize, duration: Duration) {
+        self.fabric.stall(node, duration);
+        self.nodes[node].paused_until = Some(self.fabric.now + duration);
+    }
+
+    /// Closes the listeners of `node`. Returns `true` once it has handed over its usage and exited.
+    pub(super) fn try_exit(&mut self, node: usize) -> bool {
+        self.nodes[node].paused_until = None;
+        self.nodes[node].routes.clear();
+        if self.fabric.hosts[node].machine.is_none() {
+            return true;
+        }
+        let is_idle = self.waiting.values().all(|waiting| waiting.node != node);
+        if !is_idle || !self.fabric.machine(node).limits_synced() {
+            return false;
+        }
+        self.fabric.input(node, Input::Leave);
+        let mut snapshot = Snapshot::default();
+        while !self.fabric.machine(node).extend_snapshot(self.fabric.now, &mut snapshot) {}
+        self.nodes[node].usage_file = Some(snapshot.file.finish());
+        self.kill(node);
+        true
+    }
+
+    pub(super) fn discard_usage_file(&mut self, node: usize) {
+        self.nodes[node].usage_file = None;
+    }
+
+    /// Whether all running nodes see each other and serve requests.
+    pub(super) fn is_whole(&self) -> bool {
+        self.fabric.one_view() && self.fabric.living().iter().all(|node| self.nodes[*node].serving)
+    }
+
+    pub(super) fn serving_nodes(&self) -> Vec<usize> {
+        let accepts = |node: &Node| {
+            node.serving && !node.routes.is_empty() && !node.is_paused(self.fabric.now)
+        };
+        (0..self.nodes.len()).filter(|node| accepts(&self.nodes[*node])).collect()
+    }
+
+    pub(super) fn request(&mut self, node: usize, client: Client) {
+        let (now, limits) = (self.fabric.now, self.nodes[node].routes[client.0]);
+        let keys = limits.keys(IpAddr::V4(client.1.into()).into(), |_| None);
+        self.advance((node, client, now), limits.wait(&keys, now), limits.admit(&keys, now));
+    }
+
+    /// Advances the simulation by one step, and passes the owners' replies to their requests.
+    pub(super) fn step(&mut self) {
+        self.fabric.run(STEP);
+        let now = self.fabric.now;
+        for (node, id, reply) in std::mem::take(&mut self.fabric.answers) {
+            if self.nodes[node].is_paused(now) {
+                self.fabric.answers.push((node, id, reply));
+            } else if let Some(Waiting { client, since, mut request, query, .. }) =
+                self.waiting.remove(&id)
+            {
+                let decision = request.answered(query.0, query.1, reply, now);
+                self.advance((node, client, since), request, decision);
+            }
+        }
+        for (node, host) in self.nodes.iter_mut().zip(&self.fabric.hosts) {
+            let is_ready = |machine: &tidegate::cluster::machine::GossipMachine| {
+                machine.alive() > 1 && machine.limit_sync().is_ready()
+            };
+            node.serving = node.serving || host.machine.as_ref().is_some_and(is_ready);
+        }
+    }
+
+    pub(super) fn run_until(&mut self, what: &str, mut done: impl FnMut(&mut Self) -> bool) {
+        let deadline = self.fabric.now + Duration::from_secs(60);
+        while !done(self) {
+            assert!(
+                self.fabric.now < deadline,
+                "timeout: {what}\n{}",
+                self.fabric.describe_views()
+            );
+            (0..10).for_each(|_| self.step());
+        }
+    }
+
+    pub(super) fn finish_requests(&mut self) {
+        self.run_until("all requests are decided", |harness| harness.waiting.is_empty());
+    }
+
+    fn advance(
+        &mut self,
+        (node, client, since): (usize, Client, Instant),
+        request: AwaitedRequest<'static>,
+        decision: RequestDecision,
+    ) {
+        if let RequestDecision::Ask { limit, request: query } = decision {
+            self.last_id += 1;
+            let id = RequestId(self.last_id);
+            self.waiting
+                .insert(id, Waiting { node, client, since, request, query: (limit, query) });
+            return self.fabric.input(node, Input::Request { id, request: query });
+        }
+        drop(request);
+        self.fabric.ring(node);
+        // A request that was frozen with its node was decided for an earlier time.
+        let was_frozen = self.nodes[node].is_paused(since);
+        if !was_frozen {
+            self.totals.longest_wait = self.totals.longest_wait.max(self.fabric.now - since);
+        }
+        self.check(node, client, (decision == RequestDecision::Admit, was_frozen));
+    }
+
+    /// Compares a decision with the reference counter, and counts an admission there.
+    fn check(&mut self, node: usize, client: Client, (admitted, was_frozen): (bool, bool)) {
+        let (now, limits) = (self.fabric.now, &self.routes[client.0]);
+        let counters =
+            self.reference.entry(client).or_insert_with(|| vec![(0.0, now); limits.len()]);
+        let mut left = Vec::new();
+        for (limit, (used, at)) in limits.iter().zip(counters) {
+            let (rate, quota) = match limit.algorithm {
+                Algorithm::TokenBucket(quota) => (quota.rate, quota.burst),
+                Algorithm::FixedWindow { limit, .. } => (0.0, limit.get().into()),
+            };
+            *used =
+                (*used - rate * (now - *at).as_secs_f64()).max(0.0) + f64::from(u8::from(admitted));
+            *at = now;
+            // The owner decides slightly before the request learns the result.
+            let tolerance = rate * 0.2 + 0.01;
+            left.push((quota - *used + if admitted { tolerance } else { -tolerance }, quota));
+        }
+        let (inexact, violation) = if admitted {
+            self.totals.admitted += 1;
+            let over = |share: f64| left.iter().any(|(left, quota)| *left < -share * quota);
+            self.totals.extra += u64::from(over(0.0));
+            (over(0.0), over(0.03))
+        } else {
+            self.totals.rejected += 1;
+            let has = |share: f64| {
+                !was_frozen
+                    && left.iter().all(|(left, quota)| *left >= 0.98 && *left > share * quota)
+            };
+            self.totals.falsely_rejected += u64::from(has(0.0));
+            (has(0.0), has(0.05))
+        };
+        if inexact {
+            let text = format!(
+                "{:?}: node {node}, client {client:?}, admitted {admitted}, left {left:.2?}",
+                now - self.fabric.began
+            );
+            println!("{text}");
+            self.totals.violations.extend(violation.then_some(text));
+        }
+    }
+}
+
+impl Node {
+    fn is_paused(&self, at: Instant) -> bool {
+        self.paused_until.is_some_and(|until| at < until)
+    }
+}
