@@ -82,9 +82,9 @@ impl ChunkedError {
 impl fmt::Display for ChunkedError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Size => "the size of a chunk is malformed",
-            Self::Extension => "the extension of a chunk is malformed or too long",
-            Self::LineEnd => "a chunk or its head does not end with CR LF",
+            Self::Size => "a chunk size is malformed",
+            Self::Extension => "a chunk extension is malformed or too long",
+            Self::LineEnd => "a chunk or its size line does not end with CR LF",
             Self::Trailer => "a trailer field is malformed",
             Self::TrailersTooLarge => "the trailer section is too large",
         })

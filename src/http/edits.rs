@@ -37,19 +37,21 @@ impl fmt::Display for EditError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NotAName(name) => {
-                write!(f, "{name:?} is no name of a header field: use letters, digits and hyphens")
+                write!(f, "{name:?} is not a valid header name: use letters, digits and hyphens")
             }
             Self::ConnectionSpecific(name) => write!(
                 f,
-                "{name} belongs to one connection, and is written anew for each: leave it out"
+                "{name} is a hop-by-hop or framing header, which tidegate manages: remove this edit"
             ),
             Self::Host(EditKind::Remove) => {
-                f.write_str("every request needs its Host: set it to another value instead")
+                f.write_str("Host cannot be removed: set it to another value instead")
             }
-            Self::Host(_) => f.write_str("a request has one Host: use set instead of add"),
+            Self::Host(_) => {
+                f.write_str("a request can have only one Host: use set instead of add")
+            }
             Self::Twice(name) => write!(
                 f,
-                "{name} is set or removed twice (case, and _ for -, do not count): keep one"
+                "{name} is set or removed twice (names ignore case and treat _ as -): keep one"
             ),
         }
     }
@@ -211,14 +213,14 @@ mod tests {
     #[test]
     fn names_that_would_break_a_message_are_refused_with_the_cause() {
         for name in ["Content-Length", "transfer-encoding", "Connection", "TE", "Upgrade"] {
-            assert!(refused(&[name], &[], &[]).contains("belongs to one connection"), "{name}");
-            assert!(refused(&[], &[], &[name]).contains("belongs to one connection"), "{name}");
+            assert!(refused(&[name], &[], &[]).contains("hop-by-hop"), "{name}");
+            assert!(refused(&[], &[], &[name]).contains("hop-by-hop"), "{name}");
         }
         for name in ["", "X Y", "X:Y", "X\r\nY", "ä"] {
-            assert!(refused(&[], &[name], &[]).contains("no name"), "{name}");
+            assert!(refused(&[], &[name], &[]).contains("not a valid header name"), "{name}");
         }
         assert!(refused(&[], &["Host"], &[]).contains("one Host"));
-        assert!(refused(&[], &[], &["host"]).contains("needs its Host"));
+        assert!(refused(&[], &[], &["host"]).contains("cannot be removed"));
         assert!(refused(&["X-A", "x_a"], &[], &[]).contains("twice"));
         assert!(refused(&["X-A"], &[], &["X-A"]).contains("twice"));
     }

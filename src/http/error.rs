@@ -47,7 +47,7 @@ head_errors! {
     /// It needs a tunnel.
     Connect = 405, "connect_not_allowed", "CONNECT is not supported";
     /// Of an extended CONNECT.
-    Protocol = 501, "protocol_not_supported", "no protocol but websocket can be connected to";
+    Protocol = 501, "protocol_not_supported", "extended CONNECT supports only websocket";
     /// White space, control bytes, a fragment, bytes that are no UTF-8, or no form that is known.
     Target = 400, "bad_target", "the request target is malformed";
     /// Longer than [`HeadLimits::target`](super::head::HeadLimits::target).
@@ -77,19 +77,19 @@ head_errors! {
     /// Of a target in absolute form.
     HostMismatch = 400, "host_mismatch", "Host and the request target name different hosts";
     /// Of HTTP/1.1. Whether its body follows is the client's secret.
-    Expectation = 417, "unknown_expectation", "Expect names something else than 100-continue";
+    Expectation = 417, "unknown_expectation", "Expect has a value other than 100-continue";
     /// Not one plain number below 2^63.
     ContentLength = 400, "bad_content_length", "Content-Length is not a number";
     /// Even if they agree.
     ContentLengthRepeated = 400, "content_length_repeated", "there is more than one Content-Length";
     /// Content-Length and Transfer-Encoding.
-    LengthAndCoding = 400, "length_and_coding", "it has Content-Length and Transfer-Encoding";
+    LengthAndCoding = 400, "length_and_coding", "both Content-Length and Transfer-Encoding are set";
     /// The body has no end that can be known.
     TransferEncoding = 400, "bad_transfer_encoding", "Transfer-Encoding is not chunked";
     /// It would end with its last chunk, but there is more to decode.
-    CodingNotSupported = 501, "coding_not_supported", "no transfer coding but chunked is supported";
+    CodingNotSupported = 501, "coding_not_supported", "only the chunked transfer coding is supported";
     /// The version has none.
-    CodingInHttp10 = 400, "coding_in_http10", "HTTP/1.0 has no Transfer-Encoding";
+    CodingInHttp10 = 400, "coding_in_http10", "HTTP/1.0 does not allow Transfer-Encoding";
 }
 
 impl std::error::Error for HeadError {}

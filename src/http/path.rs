@@ -18,27 +18,27 @@ pub use readings::{Reading, readings};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PathFault {
     /// It is not absolute.
-    #[error("a path begins with `/`")]
+    #[error("a path must start with `/`")]
     Relative,
     /// `100%`, `%zz`. Browsers send such a `%` as it is, but nginx, Go, Node and Java answer 400 as
     /// well, and whoever repairs it does so in his own way (`%u002e` is a dot to some).
-    #[error("a `%` is followed by two hexadecimal digits; the character itself is written `%25`")]
+    #[error("`%` must be followed by two hexadecimal digits; write a literal `%` as `%25`")]
     Percent,
     /// It ends the path for whoever keeps it in a string of C.
-    #[error("a path has no NUL byte, encoded or not")]
+    #[error("a path must not contain a NUL byte, encoded or not")]
     Nul,
     /// A raw `?` or `#`. Clients send no fragment, and some backends cut it off.
-    #[error("a path ends before `?` and `#`; the characters themselves are `%3F` and `%23`")]
+    #[error("a path must not contain `?` or `#`; write them as `%3F` and `%23`")]
     Delimiter,
     /// A raw one. Browsers make a slash of it, and so do some backends; for others it is part of a
     /// name.
-    #[error("a path has no backslash; the character itself is written `%5C`")]
+    #[error("a path must not contain a backslash; write it as `%5C`")]
     Backslash,
     /// `..;`, `..%2F`, `%5C..`: for some backends this is `..`, for others a name.
-    #[error("`.` or `..` stands next to a `;`, a backslash or an encoded slash")]
+    #[error("`.` or `..` next to a `;`, a backslash or an encoded slash is ambiguous")]
     HiddenDots,
     /// `/a//../b` is `/a/b` to the letter of the RFC, and `/b` once slashes are merged.
-    #[error("`..` behind `//` has two meanings")]
+    #[error("`..` after `//` is ambiguous")]
     DotsBehindEmpty,
 }
 

@@ -64,16 +64,16 @@ pub enum TemplateFault {
         meant: Option<&'static str>,
     },
     /// A brace without its other.
-    #[error("`{{` and `}}` enclose a word; the characters themselves are written twice")]
+    #[error("`{{` and `}}` must enclose a variable name; double them to get literal braces")]
     Brace,
     /// A line end or the like.
-    #[error("a control character")]
+    #[error("control characters are not allowed")]
     Control,
     /// `example.com{path}`, which a browser takes for a path.
-    #[error("a redirect leads to a URL like `https://{{host}}{{path}}`, or to a path like `/new`")]
+    #[error("a redirect needs a URL like `https://{{host}}{{path}}` or a path like `/new`")]
     NoUrl,
     /// `https://{path}`: the client would say where the redirect leads.
-    #[error("`{{{0}}}` stands where a host belongs")]
+    #[error("`{{{0}}}` cannot be used as the host")]
     NoHost(&'static str),
 }
 
@@ -348,7 +348,7 @@ fn remedy(meant: &Option<&'static str>) -> String {
         Some(meant) => format!("write `{{{meant}}}`"),
         None => {
             let words: Vec<_> = WORDS.iter().map(|word| format!("`{{{word}}}`")).collect();
-            format!("there are {}", words.join(", "))
+            format!("use one of {}", words.join(", "))
         }
     }
 }

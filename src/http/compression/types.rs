@@ -96,7 +96,7 @@ pub struct TypeFault;
 
 impl fmt::Display for TypeFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("is no media type")
+        f.write_str("is not a valid media type")
     }
 }
 

@@ -24,19 +24,19 @@ pub struct HostPattern {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HostFault {
     /// `https://example.com`, `example.com/api`.
-    #[error("`{0}` is more than a host: leave out the scheme, and write the path as `path_prefix`")]
+    #[error("`{0}` is not just a host: omit the scheme, and put the path in `path_prefix`")]
     Url(String),
     /// `*`, `api.*`, `*api.example.com`.
-    #[error("`{0}`: a `*` stands only for whole labels at the start, as in `*.example.com`")]
+    #[error("`{0}`: `*` can only replace whole labels at the start, as in `*.example.com`")]
     Star(String),
     /// `example.com:http`.
-    #[error("`{0}` has no port from 1 to 65535 behind its colon")]
+    #[error("`{0}` has an invalid port: use a number from 1 to 65535")]
     Port(String),
     /// `bücher.example`, which no browser sends.
     #[error("`{0}` is not ASCII: write the name as browsers send it, in the form `xn--…`")]
     NotAscii(String),
     /// An empty label, or what no name has in it.
-    #[error("`{0}` is no name of a host")]
+    #[error("`{0}` is not a valid host name")]
     Name(String),
 }
 

@@ -51,7 +51,7 @@ pub struct PathRegex(pub(super) Regex);
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MatchFault {
     /// It is no path.
-    #[error("`{text}` is no path: {why}")]
+    #[error("`{text}` is not a valid path: {why}")]
     Path {
         /// As written.
         text: String,
@@ -59,10 +59,10 @@ pub enum MatchFault {
         why: PathFault,
     },
     /// `/api/*`.
-    #[error("`{0}`: a `*` stands for itself here (then write `%2A`); a prefix needs none")]
+    #[error("`{0}`: `*` is not a wildcard here; a prefix needs none, and a literal `*` is `%2A`")]
     Star(String),
     /// It is no regular expression, or one with what takes unbounded time, like `(?=…)`.
-    #[error("`{text}` is no regular expression: {why}")]
+    #[error("`{text}` is not a valid regular expression: {why}")]
     Regex {
         /// As written.
         text: String,
@@ -73,10 +73,10 @@ pub enum MatchFault {
     #[error("`{0}` is not ASCII: write the character as it is sent, for example `%C3%A9` for é")]
     RegexNotAscii(String),
     /// It has what no method has.
-    #[error("`{0}` is no method")]
+    #[error("`{0}` is not a valid method")]
     Method(String),
     /// It has what no header's name has.
-    #[error("`{0}` is no name of a header")]
+    #[error("`{0}` is not a valid header name")]
     HeaderName(String),
     /// A value with a control character, which no request has.
     #[error("the value for the header `{0}` has a control character")]

@@ -306,7 +306,7 @@ fn a_path_that_no_request_has_is_refused_with_its_cause() {
         assert_eq!(PathPattern::exact(text), Err(MatchFault::Star(text.to_owned())));
     }
     let why = |text| PathPattern::prefix(text).unwrap_err().to_string();
-    assert_eq!(why("api"), "`api` is no path: a path begins with `/`");
+    assert_eq!(why("api"), "`api` is not a valid path: a path must start with `/`");
     assert!(why("/a?b=1").contains("`%3F`") && why("/a/..%2f").contains("encoded slash"));
     assert!(PathPattern::prefix("/a%2A").is_ok());
 }
@@ -314,7 +314,7 @@ fn a_path_that_no_request_has_is_refused_with_its_cause() {
 #[test]
 fn an_expression_that_is_none_or_too_large_is_refused_with_its_cause() {
     let why = |text| PathPattern::regex(text).unwrap_err().to_string();
-    assert_eq!(why("/a("), "`/a(` is no regular expression: unclosed group");
+    assert_eq!(why("/a("), "`/a(` is not a valid regular expression: unclosed group");
     assert!(why("^/(?=a)").contains("look-around"), "{}", why("^/(?=a)"));
     assert!(why("(a{999}){999}").contains("size limit"), "{}", why("(a{999}){999}"));
     assert!(why("^/café").contains("%C3%A9"));

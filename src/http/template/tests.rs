@@ -146,7 +146,7 @@ fn an_unknown_word_is_named_with_the_one_that_was_meant() {
     assert_eq!(why("{request_uri}"), "`{request_uri}` is unknown: write `{path}{query}`");
     assert_eq!(why("{remote_addr}"), "`{remote_addr}` is unknown: write `{client}`");
     assert!(why("{colour}").ends_with("`{client}`, `{identity}`, `{request_id}`"));
-    assert!(why("{}").contains("there are"));
+    assert!(why("{}").contains("use one of"));
 }
 
 #[test]

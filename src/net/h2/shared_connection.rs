@@ -83,7 +83,7 @@ impl SharedConnection {
         let (sender, mut connection) = handshake.await.map_err(no_http2)?;
         poll_fn(|cx| match Pin::new(&mut connection).poll(cx) {
             Poll::Ready(Err(error)) => Poll::Ready(Err(no_http2(error))),
-            Poll::Ready(Ok(())) => Poll::Ready(Err(no_http2("it closed the connection"))),
+            Poll::Ready(Ok(())) => Poll::Ready(Err(no_http2("the backend closed the connection"))),
             Poll::Pending if connection.max_concurrent_send_streams() > 0 => Poll::Ready(Ok(())),
             Poll::Pending => Poll::Pending,
         })
@@ -163,5 +163,5 @@ impl Drop for CloseOnDrop {
 
 /// What came was no HTTP/2, or said that the connection is not wanted.
 fn no_http2(error: impl fmt::Display) -> io::Error {
-    io::Error::new(io::ErrorKind::Unsupported, format!("it does not speak HTTP/2: {error}"))
+    io::Error::new(io::ErrorKind::Unsupported, format!("HTTP/2 handshake failed: {error}"))
 }

@@ -71,7 +71,7 @@ impl GrpcCall {
     pub(super) fn last_words(&self, began: Instant, end: &Outcome) -> Vec<u8> {
         let total = time::now().saturating_duration_since(began);
         let status = self.outcome(total, 0, end.reason.label(), end.side).number();
-        let message = "the answer was cut off";
+        let message = "the response was truncated";
         format!("grpc-status: {status}\r\ngrpc-message: {message}\r\n\r\n").into_bytes()
     }
 }

@@ -20,7 +20,7 @@ pub enum HttpFault {
     #[error(transparent)]
     Template(#[from] TemplateFault),
     /// The value of `Host`.
-    #[error("`{0}` is no host: write a name or an address, with or without a port")]
+    #[error("`{0}` is not a valid host: use a name or an address, with an optional port")]
     HostValue(String),
     /// The name of a header to edit.
     #[error(transparent)]

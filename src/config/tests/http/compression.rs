@@ -59,8 +59,11 @@ fn every_fault_says_what_to_write() {
         ),
         ("{ algorithms: [] }", "algorithms: the list is empty; write `zstd`"),
         ("{ types: [] }", "types: the list is empty; write media types"),
-        ("{ types: [html] }", "types[0]: `html` is no media type; write it without parameters"),
-        ("{ types: \"text/html; a=b\" }", "types: `text/html; a=b` is no media type"),
+        (
+            "{ types: [html] }",
+            "types[0]: `html` is not a valid media type; write it without parameters",
+        ),
+        ("{ types: \"text/html; a=b\" }", "types: `text/html; a=b` is not a valid media type"),
         ("{ level: 9 }", "level: unknown key `level`"),
         ("{ min_size: 10M }", "min_size: `10M` may be a decimal or a binary size"),
     ] {

@@ -35,11 +35,11 @@ fn every_fault_of_a_route_says_what_to_write() {
         ),
         (
             "match: { host: \"a.b:x\" }, respond: 404",
-            "match.host: `a.b:x` has no port from 1 to 65535 behind its colon; write",
+            "match.host: `a.b:x` has an invalid port: use a number from 1 to 65535; write",
         ),
         (
             "match: { host: \"a.*\" }, respond: 404",
-            "match.host: `a.*`: a `*` stands only for whole labels at the start",
+            "match.host: `a.*`: `*` can only replace whole labels at the start",
         ),
         (
             "match: { path: x }, respond: 404",
@@ -76,7 +76,7 @@ fn every_fault_of_a_route_says_what_to_write() {
         ),
         (
             "request_headers: { set: { host: \"http://{host}\" } }, backends: [\"b:1\"]",
-            "request_headers: `http://{host}` is no host: write a name or an address, with",
+            "request_headers: `http://{host}` is not a valid host: use a name or an address",
         ),
         (
             "name: a/b, respond: 404",

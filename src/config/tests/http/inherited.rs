@@ -86,7 +86,7 @@ fn every_fault_of_what_all_routes_have_is_told_once() {
     for (text, expected) in [
         (
             "request_headers: { set: { Content-Length: 1 } }",
-            "request_headers: Content-Length belongs to one connection",
+            "request_headers: Content-Length is a hop-by-hop or framing header",
         ),
         (
             "response_headers: { set: { X-A: 1 }, remove: [x_a] }",

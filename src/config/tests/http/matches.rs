@@ -39,7 +39,7 @@ fn every_fault_of_a_list_says_which_value_and_what_to_write() {
         ("match: { host: [] }, respond: 404", "match.host: says nothing, and without it requests"),
         (
             "match: { host: [a.b, \"a.*\"] }, respond: 404",
-            "match.host[1]: `a.*`: a `*` stands only for whole labels at the start",
+            "match.host[1]: `a.*`: `*` can only replace whole labels at the start",
         ),
         ("match: { path: [/a, b] }, respond: 404", "match.path[1]: `b` is not a request path"),
         (

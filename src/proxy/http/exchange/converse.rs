@@ -195,7 +195,7 @@ impl Exchange<'_> {
                 if !tried.reused
                     || (tried.backend.is_shared() && !tried.backend.was_unheard(0)) =>
             {
-                lease.report_request(sent, Err(&"it closed without an answer"));
+                lease.report_request(sent, Err(&"connection closed without a response"));
             }
             Fault::Answered { .. } | Fault::Slow => {
                 let answered = matches!(fault, Fault::Answered { .. });

@@ -193,7 +193,7 @@ impl Exchange<'_> {
                 Ok(_) if self.tries.awaits_slow() => {
                     if let Some(slow) = self.tries.parked.pop() {
                         let sent = self.sent_at(slow.began);
-                        slow.lease.report_request(sent, Err(&"it did not answer in time"));
+                        slow.lease.report_request(sent, Err(&"response timed out"));
                     }
                     return reached;
                 }
