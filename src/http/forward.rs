@@ -18,7 +18,7 @@ use super::upgrade::offered;
 mod response;
 mod subrequest;
 
-pub use response::{ResponseHop, Told, write_response};
+pub use response::{ClientFraming, ResponseHop, write_response};
 pub(crate) use response::{write_connection, write_status};
 pub use subrequest::{Subrequest, add_fields, copy_fields, without_conditions, write_subrequest};
 

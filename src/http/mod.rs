@@ -10,7 +10,6 @@
 //! names. So that is decided here alone, strictly, and everything else trusts it.
 
 pub mod accept;
-pub mod answer;
 pub mod authority;
 pub mod chunked;
 pub mod client;
@@ -31,6 +30,7 @@ pub mod h2;
 pub mod head;
 pub mod hops;
 mod latency;
+pub mod local;
 pub mod message;
 pub mod overrides;
 pub mod partial;

@@ -19,7 +19,7 @@ pub struct ResponseHop<'a> {
     /// Whether to add to `Via`.
     pub via: bool,
     /// Fields of this proxy's own, whole lines: a sticky cookie, `Age`.
-    pub own_fields: &'a [u8],
+    pub added_fields: &'a [u8],
     /// The route's changes.
     pub edits: &'a Edits,
     /// The values of these.
@@ -28,7 +28,7 @@ pub struct ResponseHop<'a> {
 
 /// What the client was told by [`write_response`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Told {
+pub struct ClientFraming {
     /// How the body must be sent. A chunked one goes to a client of HTTP/1.0 without its chunks.
     pub framing: Framing,
     /// Whether the connection stays open behind it.
@@ -36,7 +36,11 @@ pub struct Told {
 }
 
 /// Composes an answer for a client of HTTP/1.1 or 1.0, and says how its body goes on.
-pub fn write_response(out: &mut Vec<u8>, head: &ResponseHead<'_>, hop: &ResponseHop<'_>) -> Told {
+pub fn write_response(
+    out: &mut Vec<u8>,
+    head: &ResponseHead<'_>,
+    hop: &ResponseHop<'_>,
+) -> ClientFraming {
     let edits = hop.edits;
     let switches = head.status == 101;
     let interim = head.status < 200 && !switches;
@@ -46,7 +50,7 @@ pub fn write_response(out: &mut Vec<u8>, head: &ResponseHead<'_>, hop: &Response
     };
     let keep_alive = hop.keep_alive && framing != Framing::UntilClose;
 
-    out.reserve(head.length + hop.own_fields.len() + 256);
+    out.reserve(head.length + hop.added_fields.len() + 256);
     write_status(out, head.status, head.reason);
     let named = named_by_connection(head.fields);
     let (mut has_date, mut length, mut upgrades) = (false, None, false);
@@ -80,7 +84,7 @@ pub fn write_response(out: &mut Vec<u8>, head: &ResponseHead<'_>, hop: &Response
     }
     if interim {
         out.extend_from_slice(b"\r\n");
-        return Told { framing: Framing::None, keep_alive: hop.keep_alive };
+        return ClientFraming { framing: Framing::None, keep_alive: hop.keep_alive };
     }
 
     match (framing, length) {
@@ -111,10 +115,10 @@ pub fn write_response(out: &mut Vec<u8>, head: &ResponseHead<'_>, hop: &Response
     if hop.via && !edits.replaces("Via") {
         write_via(out, head.fields, head.version);
     }
-    out.extend_from_slice(hop.own_fields);
+    out.extend_from_slice(hop.added_fields);
     edits.write(out, hop.values);
     out.extend_from_slice(b"\r\n");
-    Told { framing, keep_alive }
+    ClientFraming { framing, keep_alive }
 }
 
 /// The status line. It names this proxy's version, whatever the client's is.

@@ -395,7 +395,12 @@ fn edits_have_the_last_word_on_every_field() {
 }
 
 /// Sends an answer on. Its `body` is told, as it depends on the request.
-fn answer(text: &str, body: Framing, version: Version, keep_alive: bool) -> (Vec<String>, Told) {
+fn answer(
+    text: &str,
+    body: Framing,
+    version: Version,
+    keep_alive: bool,
+) -> (Vec<String>, ClientFraming) {
     answer_edited(text, body, version, keep_alive, Edits::NONE)
 }
 
@@ -405,7 +410,7 @@ fn answer_edited(
     version: Version,
     keep_alive: bool,
     edits: &Edits,
-) -> (Vec<String>, Told) {
+) -> (Vec<String>, ClientFraming) {
     let text = format!("{}\r\n\r\n", text.replace('\n', "\r\n"));
     let mut fields = [httparse::EMPTY_HEADER; MAX_FIELDS];
     let mut response = httparse::Response::new(&mut fields);
@@ -422,7 +427,8 @@ fn answer_edited(
     };
     let values: Values<'_> = &|out, _| out.extend_from_slice(b"edited");
     let date: &dyn Fn(&mut Vec<u8>) = &|out| out.extend_from_slice(DATE.as_bytes());
-    let hop = ResponseHop { version, keep_alive, date, via: false, own_fields: b"", edits, values };
+    let hop =
+        ResponseHop { version, keep_alive, date, via: false, added_fields: b"", edits, values };
     let mut out = Vec::new();
     let told = write_response(&mut out, &head, &hop);
     (lines(&out), told)
@@ -445,7 +451,7 @@ fn an_answer_goes_on_with_its_own_server_date_and_cookies() {
             "Content-Length: 5",
         ]
     );
-    assert_eq!(told, Told { framing: Framing::Length(5), keep_alive: true });
+    assert_eq!(told, ClientFraming { framing: Framing::Length(5), keep_alive: true });
 }
 
 #[test]

@@ -45,7 +45,7 @@ fn sent_on(head: &ResponseHead<'_>, method: &str, version: Version, via: bool) {
         keep_alive: true,
         date: &|out| out.extend_from_slice(b"Sun, 06 Nov 1994 08:49:37 GMT"),
         via,
-        own_fields: b"",
+        added_fields: b"",
         edits: Edits::NONE,
         values: &|_, _| {},
     };

@@ -8,12 +8,12 @@ use std::time::Instant;
 use tokio::time::timeout_at;
 
 use crate::base::{ClientAddr, time};
-use crate::http::answer::{AnswerHop, tells_of_content};
 use crate::http::chunked::Output;
 use crate::http::connection_auth::{has_credentials, is_challenge};
 use crate::http::field_name::same;
 use crate::http::forward::{ResponseHop, copy_fields, without_conditions, write_response};
 use crate::http::head::{FieldSpace, HeadLimits};
+use crate::http::local::{LocalHop, describes_content};
 use crate::http::message::Framing;
 use crate::http::response::{clarify, parse_response};
 use crate::net::body::BodyFilter as _;
@@ -337,7 +337,7 @@ impl Refusal {
     }
 
     /// Writes it for the client.
-    pub(in crate::proxy::http) fn write(&self, out: &mut Vec<u8>, hop: &AnswerHop<'_>) {
+    pub(in crate::proxy::http) fn write(&self, out: &mut Vec<u8>, hop: &LocalHop<'_>) {
         let mut space = FieldSpace::new();
         let limits = HeadLimits { head: usize::MAX, ..HeadLimits::default() };
         // It was read before.
@@ -350,14 +350,14 @@ impl Refusal {
         let says = |name: &str| head.fields.iter().any(|field| same(field.name, name));
         let leads_on = |name: &str| LEADS_ON.iter().any(|known| same(known, name));
         let edits =
-            hop.edits.sparing(|name| tells_of_content(name) || leads_on(name) && says(name));
+            hop.edits.sparing(|name| describes_content(name) || leads_on(name) && says(name));
         let hop_of_response = ResponseHop {
             version: hop.version,
             keep_alive: hop.keep_alive,
             date: &|out| out.extend_from_slice(hop.date.as_bytes()),
             via: false,
             // Who has logged in would else be sent to do so again.
-            own_fields: b"Cache-Control: no-store\r\n",
+            added_fields: b"Cache-Control: no-store\r\n",
             edits: &edits,
             values: hop.values,
         };

@@ -5,8 +5,8 @@ use std::task::Poll;
 use std::time::Duration;
 
 use crate::base::time;
-use crate::http::answer::{Answer, AnswerHop, RateLimit};
 use crate::http::forward::add_fields;
+use crate::http::local::{LocalHop, LocalResponse, RateLimit};
 use crate::net::ByteCounter as _;
 use crate::proxy::outcome::{Outcome, Reason, Side};
 use crate::traffic::Action as LimitAction;
@@ -118,7 +118,7 @@ impl Exchange<'_> {
         let mut limits = self.limits_left(matches!(own, Own::Limited(_)));
         let grpc = self.refusal_of_call(&own);
         let mut shared = self.session.listener.worker.http.lock();
-        let hop = AnswerHop {
+        let hop = LocalHop {
             version: request.version,
             keep_alive,
             is_head: request.is_head,
@@ -132,13 +132,13 @@ impl Exchange<'_> {
         };
         match (own, route.map(|route| &route.action)) {
             (Own::Refuse { status, reason, side }, _) => {
-                let answer = Answer::refusal(status, reason).realm(self.realm());
+                let answer = LocalResponse::error(status, reason).realm(self.realm());
                 answer.limits(&limits).allow(&ALLOWED).write(out, &hop);
                 (status, reason, side)
             }
             (Own::Busy { outcome, retry_after }, _) => {
                 let reason = outcome.reason.label();
-                let answer = Answer::refusal(503, reason).retry_after(retry_after.into());
+                let answer = LocalResponse::error(503, reason).retry_after(retry_after.into());
                 answer.limits(&limits).write(out, &hop);
                 (503, reason, outcome.side)
             }
@@ -150,21 +150,24 @@ impl Exchange<'_> {
                 for spent in limits.iter_mut().filter(|limit| limit.remaining == 0) {
                     spent.reset = spent.reset.min(seconds.max(1));
                 }
-                Answer::refusal(429, reason).retry_after(seconds).limits(&limits).write(out, &hop);
+                LocalResponse::error(429, reason)
+                    .retry_after(seconds)
+                    .limits(&limits)
+                    .write(out, &hop);
                 (429, reason, Side::Client)
             }
             (Own::OfRoute, Some(Action::Redirect { to, status })) => {
                 let mut location = Vec::new();
                 to.write(&mut location, &values);
-                Answer::redirect(*status, &location).write(out, &hop);
+                LocalResponse::redirect(*status, &location).write(out, &hop);
                 (*status, "redirect", Side::Proxy)
             }
             (Own::OfRoute, Some(Action::Respond { status, content_type, body })) => {
-                Answer::fixed(*status, content_type, body).limits(&limits).write(out, &hop);
+                LocalResponse::fixed(*status, content_type, body).limits(&limits).write(out, &hop);
                 (*status, "ok", Side::Proxy)
             }
             (Own::OfRoute, _) => {
-                Answer::refusal(404, "no_route").write(out, &hop);
+                LocalResponse::error(404, "no_route").write(out, &hop);
                 (404, "no_route", Side::Client)
             }
         }

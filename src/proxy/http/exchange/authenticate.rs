@@ -6,9 +6,9 @@ use crate::base::time;
 use crate::proxy::auth_plan::AuthMethod;
 use crate::proxy::outcome::Side;
 
-use crate::http::answer::{Answer, AnswerHop};
 use crate::http::forward::add_fields;
 use crate::http::head::HeadLimits;
+use crate::http::local::{LocalHop, LocalResponse};
 
 use super::super::auth::{Judgement, Method, Requester, Shown, Verdict, ask};
 use super::super::own::Own;
@@ -119,13 +119,13 @@ impl Exchange<'_> {
     pub(super) fn write_refusal(
         &self,
         out: &mut Vec<u8>,
-        hop: &AnswerHop<'_>,
+        hop: &LocalHop<'_>,
     ) -> (u16, &'static str, Side) {
         let Some(Shown::Refused(refusal)) = self.request.shown.as_deref() else {
             return (0, "auth_refused", Side::Client);
         };
         match hop.grpc {
-            Some(_) => Answer::refusal(refusal.status, "auth_refused").write(out, hop),
+            Some(_) => LocalResponse::error(refusal.status, "auth_refused").write(out, hop),
             None => refusal.write(out, hop),
         }
         (refusal.status, "auth_refused", Side::Client)

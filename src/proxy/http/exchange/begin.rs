@@ -5,11 +5,11 @@ use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use crate::base::time;
-use crate::http::answer::write_limits;
 use crate::http::chunked::Output;
-use crate::http::forward::{ResponseHop, Told, write_response};
+use crate::http::forward::{ClientFraming, ResponseHop, write_response};
 use crate::http::grpc::GrpcStatus;
 use crate::http::head::FieldSpace;
+use crate::http::local::write_limits;
 use crate::http::message::{Field, Framing, ResponseHead, Version};
 use crate::http::response::{clarify, parse_response};
 use crate::http::upgrade::Offer;
@@ -29,7 +29,7 @@ use super::{Exchange, Fault};
 
 /// The head of an answer has been passed on.
 pub(super) struct Begun {
-    pub(super) told: Told,
+    pub(super) told: ClientFraming,
     pub(super) reuse: Reuse,
     /// The rest of the request body is to be forwarded after the response.
     pub(super) finishes_upload: bool,
@@ -257,16 +257,16 @@ impl Exchange<'_> {
             _ => head,
         };
         let worker = &self.session.listener.worker;
-        let mut own_fields = Vec::new();
+        let mut added_fields = Vec::new();
         if !interim && route.limits.are_told() {
-            write_limits(&mut own_fields, &self.limits_left(false));
+            write_limits(&mut added_fields, &self.limits_left(false));
         }
         if !interim {
-            self.write_personal(&mut own_fields, &head, &edits.edits);
+            self.write_personal(&mut added_fields, &head, &edits.edits);
         }
         if recoding.is_some() && edits.edits.replaces("Vary") {
             // Or a cache would give what is coded to everybody.
-            own_fields.extend_from_slice(b"Vary: Accept-Encoding\r\n");
+            added_fields.extend_from_slice(b"Vary: Accept-Encoding\r\n");
         }
         let shown = recoding.as_ref().map(|recoding| recoding.edits(&edits.edits));
         let hop = ResponseHop {
@@ -277,7 +277,7 @@ impl Exchange<'_> {
                 out.extend_from_slice(worker.http.lock().date(time::unix_ms()).as_bytes());
             },
             via: false,
-            own_fields: &own_fields,
+            added_fields: &added_fields,
             edits: shown.as_deref().unwrap_or(&edits.edits),
             values: &|out, place| {
                 let (scheme, client) = (self.request.scheme, self.request.client.ip());

@@ -18,7 +18,7 @@ use super::status::phrase;
 
 /// What goes into an answer from the request and its connection.
 #[derive(Clone, Copy)]
-pub struct AnswerHop<'a> {
+pub struct LocalHop<'a> {
     /// The client's version.
     pub version: Version,
     /// Whether the client may ask again on its connection.
@@ -58,7 +58,7 @@ pub struct RateLimit<'a> {
 
 /// An answer.
 #[derive(Clone, Copy, Debug)]
-pub struct Answer<'a> {
+pub struct LocalResponse<'a> {
     status: u16,
     content: Content<'a>,
     allow: &'a [&'a str],
@@ -69,15 +69,15 @@ pub struct Answer<'a> {
 
 #[derive(Clone, Copy, Debug)]
 enum Content<'a> {
-    Refusal { reason: &'a str },
+    Error { reason: &'a str },
     Redirect { location: &'a [u8] },
     Fixed { content_type: &'a str, body: &'a [u8] },
 }
 
-impl<'a> Answer<'a> {
+impl<'a> LocalResponse<'a> {
     /// A refusal. `reason` is a stable label, such as `no_route`.
-    pub const fn refusal(status: u16, reason: &'a str) -> Self {
-        Self::new(status, Content::Refusal { reason })
+    pub const fn error(status: u16, reason: &'a str) -> Self {
+        Self::new(status, Content::Error { reason })
     }
 
     /// A redirect to `location`, which may hold what a client wrote.
@@ -109,23 +109,23 @@ impl<'a> Answer<'a> {
         Self { retry_after: Some(seconds), ..self }
     }
 
-    /// The limits that were asked. Without [`Answer::retry_after`] the client is told to wait until
+    /// The limits that were asked. Without [`LocalResponse::retry_after`] the client is told to wait until
     /// those that are spent are whole again.
     pub const fn limits(self, limits: &'a [RateLimit<'a>]) -> Self {
         Self { limits, ..self }
     }
 
     /// Writes the whole answer, its body included.
-    pub fn write(&self, out: &mut Vec<u8>, hop: &AnswerHop<'_>) {
+    pub fn write(&self, out: &mut Vec<u8>, hop: &LocalHop<'_>) {
         let edits = hop.edits.sparing(|name| self.needs(name));
-        let hop = &AnswerHop { edits: &edits, ..*hop };
-        if let (Content::Refusal { reason }, Some(status)) = (self.content, hop.grpc) {
+        let hop = &LocalHop { edits: &edits, ..*hop };
+        if let (Content::Error { reason }, Some(status)) = (self.content, hop.grpc) {
             return self.write_to_grpc(out, hop, (status, reason));
         }
         let own = |out: &mut Vec<u8>, name: &str, value: &[u8]| own_field(out, hop, name, value);
         let mut composed = Vec::new();
         let (content_type, body) = match self.content {
-            Content::Refusal { reason } => {
+            Content::Error { reason } => {
                 (self.compose(&mut composed, reason, hop), composed.as_slice())
             }
             Content::Redirect { .. } => ("", &[][..]),
@@ -148,7 +148,7 @@ impl<'a> Answer<'a> {
             // Caches may keep a 404 or a 405 of their own accord; the next request may fare better. It
             // stands beside what the route says of its pages, and of the two the stricter counts
             // (RFC 9111, section 4.2.1).
-            Content::Refusal { .. } => encode::field(out, "Cache-Control", b"no-store"),
+            Content::Error { .. } => encode::field(out, "Cache-Control", b"no-store"),
             Content::Redirect { location } => {
                 let mut uri = Vec::with_capacity(location.len());
                 encode::uri(&mut uri, location);
@@ -184,14 +184,14 @@ impl<'a> Answer<'a> {
     fn needs(&self, name: &str) -> bool {
         match self.content {
             Content::Fixed { .. } => false,
-            Content::Redirect { .. } => is(name, "location") || tells_of_content(name),
-            Content::Refusal { .. } => {
+            Content::Redirect { .. } => is(name, "location") || describes_content(name),
+            Content::Error { .. } => {
                 (is(name, "www-authenticate") && self.status == 401 && self.realm.is_some())
                     || (is(name, "allow") && self.status == 405)
                     || (is(name, "retry-after") && self.wait().is_some())
                     || (begins(name, "ratelimit") && !self.limits.is_empty())
                     || begins(name, "grpc-")
-                    || tells_of_content(name)
+                    || describes_content(name)
             }
         }
     }
@@ -206,7 +206,7 @@ impl<'a> Answer<'a> {
     }
 
     /// Writes the body of a refusal, and gives its type.
-    fn compose<'h>(&self, out: &mut Vec<u8>, reason: &str, hop: &AnswerHop<'h>) -> &'h str {
+    fn compose<'h>(&self, out: &mut Vec<u8>, reason: &str, hop: &LocalHop<'h>) -> &'h str {
         if let Some(page) = hop.page {
             page.write(out, self.status, reason, hop.request_id);
             return page.format().content_type();
@@ -259,7 +259,7 @@ impl<'a> Answer<'a> {
 
 /// Whether the field `name` says something of the very body that comes with it. What a route says there
 /// holds for the answers of its backends.
-pub(crate) fn tells_of_content(name: &str) -> bool {
+pub(crate) fn describes_content(name: &str) -> bool {
     (begins(name, "content-") && !begins(name, "content-security-policy"))
         || is(name, "etag")
         || is(name, "last-modified")
@@ -267,7 +267,7 @@ pub(crate) fn tells_of_content(name: &str) -> bool {
 }
 
 /// Writes a field of this proxy's own, unless the route has another one for it.
-fn own_field(out: &mut Vec<u8>, hop: &AnswerHop<'_>, name: &str, value: &[u8]) {
+fn own_field(out: &mut Vec<u8>, hop: &LocalHop<'_>, name: &str, value: &[u8]) {
     if !hop.edits.replaces(name) {
         let start = out.len();
         encode::field(out, name, value);

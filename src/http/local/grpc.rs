@@ -3,14 +3,14 @@
 use super::super::encode;
 use super::super::forward::{write_connection, write_status};
 use super::super::grpc::{GrpcStatus, write_message};
-use super::{Answer, AnswerHop, own_field, write_limits};
+use super::{LocalHop, LocalResponse, own_field, write_limits};
 
-impl Answer<'_> {
+impl LocalResponse<'_> {
     /// Writes what a client of gRPC takes for the end of its call, with `reason` as its message.
     pub(super) fn write_to_grpc(
         &self,
         out: &mut Vec<u8>,
-        hop: &AnswerHop<'_>,
+        hop: &LocalHop<'_>,
         (status, reason): (GrpcStatus, &str),
     ) {
         let own = |out: &mut Vec<u8>, name, value: &[u8]| own_field(out, hop, name, value);

@@ -2,8 +2,8 @@ use super::*;
 
 const DATE: &str = "Sun, 06 Nov 1994 08:49:37 GMT";
 
-fn hop() -> AnswerHop<'static> {
-    AnswerHop {
+fn hop() -> LocalHop<'static> {
+    LocalHop {
         version: Version::Http11,
         keep_alive: true,
         is_head: false,
@@ -18,7 +18,7 @@ fn hop() -> AnswerHop<'static> {
 }
 
 /// The head's lines and the body, whose length the head must have told.
-fn written(answer: &Answer<'_>, hop: &AnswerHop<'_>) -> (Vec<String>, String) {
+fn written(answer: &LocalResponse<'_>, hop: &LocalHop<'_>) -> (Vec<String>, String) {
     let mut out = Vec::new();
     answer.write(&mut out, hop);
     let text = String::from_utf8(out).unwrap();
@@ -31,7 +31,7 @@ fn written(answer: &Answer<'_>, hop: &AnswerHop<'_>) -> (Vec<String>, String) {
     (lines, body.to_owned())
 }
 
-fn field(answer: &Answer<'_>, hop: &AnswerHop<'_>, name: &str) -> Option<String> {
+fn field(answer: &LocalResponse<'_>, hop: &LocalHop<'_>, name: &str) -> Option<String> {
     let (lines, _) = written(answer, hop);
     let start = format!("{name}: ");
     lines.iter().find_map(|line| line.strip_prefix(&start)).map(str::to_owned)
@@ -39,7 +39,7 @@ fn field(answer: &Answer<'_>, hop: &AnswerHop<'_>, name: &str) -> Option<String>
 
 #[test]
 fn a_refusal_tells_its_reason_and_the_request_in_the_clients_form() {
-    let answer = Answer::refusal(502, "connect<failed>");
+    let answer = LocalResponse::error(502, "connect<failed>");
     let (lines, body) = written(&answer, &hop());
     assert_eq!(
         lines,
@@ -55,28 +55,28 @@ fn a_refusal_tells_its_reason_and_the_request_in_the_clients_form() {
     );
     assert_eq!(body, "502 Bad Gateway\nreason: connect<failed>\nrequest: id-1\n");
 
-    let (_, body) = written(&answer, &AnswerHop { format: Format::Json, ..hop() });
+    let (_, body) = written(&answer, &LocalHop { format: Format::Json, ..hop() });
     let json =
         r#"{"status":502,"error":"Bad Gateway","reason":"connect<failed>","request_id":"id-1"}"#;
     assert_eq!(body.trim_end(), json);
 
-    let (_, body) = written(&answer, &AnswerHop { format: Format::Html, ..hop() });
+    let (_, body) = written(&answer, &LocalHop { format: Format::Html, ..hop() });
     assert!(body.contains("<h1>502 Bad Gateway</h1>") && body.contains("connect&lt;failed&gt;"));
 }
 
 #[test]
 fn head_gets_the_same_head_and_no_body() {
-    let answer = Answer::refusal(404, "no_route");
+    let answer = LocalResponse::error(404, "no_route");
     let (lines, _) = written(&answer, &hop());
-    let (head_lines, body) = written(&answer, &AnswerHop { is_head: true, ..hop() });
+    let (head_lines, body) = written(&answer, &LocalHop { is_head: true, ..hop() });
     assert_eq!((head_lines, body.as_str()), (lines, ""));
 }
 
 #[test]
 fn the_connections_end_is_told() {
-    let answer = Answer::refusal(400, "bad_request");
+    let answer = LocalResponse::error(400, "bad_request");
     let connection = |version, keep_alive| {
-        field(&answer, &AnswerHop { version, keep_alive, ..hop() }, "Connection")
+        field(&answer, &LocalHop { version, keep_alive, ..hop() }, "Connection")
     };
     assert_eq!(connection(Version::Http11, true), None);
     assert_eq!(connection(Version::Http11, false).as_deref(), Some("close"));
@@ -85,14 +85,14 @@ fn the_connections_end_is_told() {
 
 #[test]
 fn a_405_has_its_methods_even_if_there_are_none() {
-    let answer = Answer::refusal(405, "method");
+    let answer = LocalResponse::error(405, "method");
     assert_eq!(field(&answer, &hop(), "Allow").as_deref(), Some(""));
     let answer = answer.allow(&["GET", "HEAD"]);
     assert_eq!(field(&answer, &hop(), "Allow").as_deref(), Some("GET, HEAD"));
     for status in [204, 404] {
-        assert_eq!(field(&Answer::refusal(status, "x"), &hop(), "Allow"), None);
+        assert_eq!(field(&LocalResponse::error(status, "x"), &hop(), "Allow"), None);
     }
-    let options = Answer::refusal(204, "max_forwards").allow(&["GET"]);
+    let options = LocalResponse::error(204, "max_forwards").allow(&["GET"]);
     assert_eq!(field(&options, &hop(), "Allow").as_deref(), Some("GET"));
 }
 
@@ -101,7 +101,7 @@ fn a_429_tells_of_its_limits_and_when_to_come_back() {
     let limit = RateLimit { name: "we\"b", quota: 100, window: 60, remaining: 0, reset: 7 };
     let other = RateLimit { name: "day", quota: u64::MAX, window: 0, remaining: 9, reset: 999 };
     let limits = [limit, other];
-    let answer = Answer::refusal(429, "rate_limited").limits(&limits).retry_after(3);
+    let answer = LocalResponse::error(429, "rate_limited").limits(&limits).retry_after(3);
     let policy = r#""we\"b";q=100;w=60, "day";q=999999999999999;w=1"#;
     assert_eq!(field(&answer, &hop(), "RateLimit-Policy").as_deref(), Some(policy));
     let state = r#""we\"b";r=0;t=7;a=0;w=7, "day";r=9;t=999;a=9;w=999"#;
@@ -109,16 +109,16 @@ fn a_429_tells_of_its_limits_and_when_to_come_back() {
     // A bucket gives its next token long before it is full.
     assert_eq!(field(&answer, &hop(), "Retry-After").as_deref(), Some("3"));
     // A limit with something left holds nobody back.
-    let answer = Answer::refusal(429, "rate_limited").limits(&limits);
+    let answer = LocalResponse::error(429, "rate_limited").limits(&limits);
     assert_eq!(field(&answer, &hop(), "Retry-After").as_deref(), Some("7"));
-    let answer = Answer::refusal(503, "full").retry_after(0);
+    let answer = LocalResponse::error(503, "full").retry_after(0);
     assert_eq!(field(&answer, &hop(), "Retry-After").as_deref(), Some("1"));
     assert_eq!(field(&answer, &hop(), "RateLimit"), None);
 }
 
 #[test]
 fn a_redirect_cannot_be_made_to_say_more() {
-    let answer = Answer::redirect(308, b"https://a.example/x y?\r\nSet-Cookie: a=\"b\"");
+    let answer = LocalResponse::redirect(308, b"https://a.example/x y?\r\nSet-Cookie: a=\"b\"");
     let location = "https://a.example/x%20y?%0D%0ASet-Cookie:%20a=%22b%22";
     assert_eq!(field(&answer, &hop(), "Location").as_deref(), Some(location));
     assert_eq!(field(&answer, &hop(), "Content-Length").as_deref(), Some("0"));
@@ -127,10 +127,10 @@ fn a_redirect_cannot_be_made_to_say_more() {
 
 #[test]
 fn a_fixed_answer_is_the_users_and_may_have_no_body() {
-    let (lines, body) = written(&Answer::fixed(200, "text/x\r\nA: b", b"ok"), &hop());
+    let (lines, body) = written(&LocalResponse::fixed(200, "text/x\r\nA: b", b"ok"), &hop());
     assert!(lines.contains(&"Content-Type: text/x  A: b".to_owned()));
     assert_eq!(body, "ok");
-    let (lines, body) = written(&Answer::fixed(204, "text/plain", b"ok"), &hop());
+    let (lines, body) = written(&LocalResponse::fixed(204, "text/plain", b"ok"), &hop());
     assert!(!lines.iter().any(|line| line.starts_with("Content-")));
     assert_eq!(body, "");
 }
@@ -140,8 +140,8 @@ fn a_users_page_stands_for_the_body_and_edits_for_fields() {
     let page = ErrorPage::new(Format::Html, "<b>{status} {reason} {request_id}</b>");
     let set = ["Server", "Access-Control-Allow-Origin", "Cache-Control"];
     let edits = Edits::new(&set, &[], &["Date"]).unwrap();
-    let hop = AnswerHop { page: Some(&page), edits: &edits, request_id: "<i>", ..hop() };
-    let (lines, body) = written(&Answer::refusal(503, "full"), &hop);
+    let hop = LocalHop { page: Some(&page), edits: &edits, request_id: "<i>", ..hop() };
+    let (lines, body) = written(&LocalResponse::error(503, "full"), &hop);
     assert_eq!(body, "<b>503 full &lt;i&gt;</b>");
     assert!(lines.contains(&"Content-Type: text/html; charset=utf-8".to_owned()));
     assert_eq!(lines.iter().filter(|line| line.starts_with("Server")).count(), 1);
@@ -164,18 +164,22 @@ fn edits_leave_what_an_answer_of_ours_needs() {
     let limit = RateLimit { name: "web", quota: 1, window: 1, remaining: 0, reset: 1 };
     let limits = [limit];
     for edits in [&removing, &setting, &adding] {
-        let hop = AnswerHop { edits, ..hop() };
+        let hop = LocalHop { edits, ..hop() };
         for (answer, name, value) in [
             (
-                Answer::refusal(401, "auth_required").realm(Some("a")),
+                LocalResponse::error(401, "auth_required").realm(Some("a")),
                 "WWW-Authenticate",
                 "Basic realm=\"a\", charset=\"UTF-8\"",
             ),
-            (Answer::refusal(405, "method").allow(&["GET"]), "Allow", "GET"),
-            (Answer::redirect(308, b"/b"), "Location", "/b"),
-            (Answer::refusal(503, "full").retry_after(3), "Retry-After", "3"),
-            (Answer::refusal(404, "no_route"), "Content-Type", "text/plain; charset=utf-8"),
-            (Answer::refusal(429, "a").limits(&limits), "RateLimit", "\"web\";r=0;t=1;a=0;w=1"),
+            (LocalResponse::error(405, "method").allow(&["GET"]), "Allow", "GET"),
+            (LocalResponse::redirect(308, b"/b"), "Location", "/b"),
+            (LocalResponse::error(503, "full").retry_after(3), "Retry-After", "3"),
+            (LocalResponse::error(404, "no_route"), "Content-Type", "text/plain; charset=utf-8"),
+            (
+                LocalResponse::error(429, "a").limits(&limits),
+                "RateLimit",
+                "\"web\";r=0;t=1;a=0;w=1",
+            ),
         ] {
             let (lines, _) = written(&answer, &hop);
             let of = |name: &str| {
@@ -186,14 +190,14 @@ fn edits_leave_what_an_answer_of_ours_needs() {
             assert!(of("Content-Encoding").is_empty() && of("ETag").is_empty(), "{lines:?}");
             assert_eq!(of("Content-Security-Policy"), ["edited"]);
         }
-        let grpc = AnswerHop { grpc: Some(GrpcStatus::Unavailable), ..hop };
-        let (lines, _) = written(&Answer::refusal(503, "full"), &grpc);
+        let grpc = LocalHop { grpc: Some(GrpcStatus::Unavailable), ..hop };
+        let (lines, _) = written(&LocalResponse::error(503, "full"), &grpc);
         assert!(lines.contains(&"Content-Type: application/grpc".to_owned()), "{lines:?}");
         assert_eq!(lines.iter().filter(|line| line.starts_with("Content-Type")).count(), 1);
     }
     // The user's own answer, for which there is no other place to say so.
-    let hop = AnswerHop { edits: &setting, ..hop() };
-    let location = field(&Answer::fixed(302, "", b""), &hop, "Location");
+    let hop = LocalHop { edits: &setting, ..hop() };
+    let location = field(&LocalResponse::fixed(302, "", b""), &hop, "Location");
     assert_eq!(location.as_deref(), Some("edited"));
 }
 
@@ -207,8 +211,8 @@ fn every_status_that_this_proxy_answers_has_its_words() {
 
 #[test]
 fn a_client_of_grpc_is_refused_by_a_status_in_the_head() {
-    let hop = AnswerHop { grpc: Some(GrpcStatus::ResourceExhausted), ..hop() };
-    let (lines, body) = written(&Answer::refusal(429, "rate_limited").retry_after(2), &hop);
+    let hop = LocalHop { grpc: Some(GrpcStatus::ResourceExhausted), ..hop() };
+    let (lines, body) = written(&LocalResponse::error(429, "rate_limited").retry_after(2), &hop);
     assert_eq!(
         lines,
         [
@@ -225,10 +229,10 @@ fn a_client_of_grpc_is_refused_by_a_status_in_the_head() {
         ]
     );
     assert_eq!(body, "");
-    let pushback = |answer: &Answer<'_>| field(answer, &hop, "grpc-retry-pushback-ms");
-    assert_eq!(pushback(&Answer::refusal(413, "body_too_large")).as_deref(), Some("-1"));
-    assert_eq!(pushback(&Answer::refusal(403, "access_denied")), None);
+    let pushback = |answer: &LocalResponse<'_>| field(answer, &hop, "grpc-retry-pushback-ms");
+    assert_eq!(pushback(&LocalResponse::error(413, "body_too_large")).as_deref(), Some("-1"));
+    assert_eq!(pushback(&LocalResponse::error(403, "access_denied")), None);
     // What a route answers by itself is no refusal.
-    let (lines, _) = written(&Answer::redirect(308, b"/b"), &hop);
+    let (lines, _) = written(&LocalResponse::redirect(308, b"/b"), &hop);
     assert_eq!(lines[0], "HTTP/1.1 308 Permanent Redirect");
 }
