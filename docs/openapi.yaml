@@ -595,6 +595,32 @@ paths:
         '403': {$ref: '#/components/responses/Forbidden'}
         '409': {$ref: '#/components/responses/Conflict'}
 
+  /api/v1/members/forget:
+    post:
+      operationId: forgetNode
+      tags: [Lifecycle]
+      summary: Make the cluster stop expecting a node that is gone
+      description: Returns 404 if the node is unknown, and 409 if it is alive or suspect.
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/ForgetRequest'}
+            example: {node: lb3}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/Done'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '404': {$ref: '#/components/responses/NotFound'}
+        '408': {$ref: '#/components/responses/Timeout'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        '413': {$ref: '#/components/responses/TooLarge'}
+
   /api/v1/leave:
     post:
       operationId: leave
@@ -914,6 +940,7 @@ components:
         address: {type: string, description: Advertised address.}
         authenticated: {type: boolean, description: Whether all gossip is encrypted and authenticated.}
         advice: {type: string, description: What to do if it is not.}
+        label: {type: [string, 'null'], description: The value of `cluster.label`. Older nodes do not report it.}
         alive: {type: integer, description: 'Live members, including this node.'}
         failed: {type: integer, description: Failed members.}
         fault: {type: [string, 'null'], description: Why the cluster rejects this node.}
@@ -1146,7 +1173,7 @@ components:
       properties:
         limit: {type: string, description: Name of the limit.}
         counts: {type: string, description: '`connections`, `requests`, `connections at once`, `requests at once`, `upload` or `download`.'}
-        by: {type: string, description: '`address`, `identity` or a header name.'}
+        by: {type: string, description: '`address`, `identity`, `user` or a header name.'}
         client: {type: string, description: The key. A header value that may be a credential is shortened to a prefix and a fingerprint.}
         refused_10s: {type: integer}
         refused_5m: {type: integer}
@@ -1462,6 +1489,13 @@ components:
       required: [client]
       properties:
         client: {type: string, description: Address or network.}
+
+    ForgetRequest:
+      type: object
+      additionalProperties: false
+      required: [node]
+      properties:
+        node: {type: string, description: 'Name, gossip address or node ID.'}
 
     DrainRequest:
       type: object

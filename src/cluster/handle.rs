@@ -17,7 +17,7 @@ use self::votes::PeerVotes;
 use super::agent::AgentCommand;
 use super::calls::{ANSWER_TIMEOUT, MOST_QUESTION, NoAnswer, PeerAnswer};
 use super::limits::owner_client::{AgentClock, RequestQueue};
-use super::machine::AbsentPeer;
+use super::machine::{AbsentPeer, StartupSync};
 use super::membership::roster::{Contact, MemberState, MemberView};
 use super::metrics::ClusterMetrics;
 use super::status::AgentStatus;
@@ -64,6 +64,11 @@ impl Cluster {
     /// Whether some peer answered, or none are configured.
     pub fn answered(&self) -> bool {
         self.status.answered.load(Ordering::Relaxed)
+    }
+
+    /// Returns how far this node has synchronized with its peers since it started.
+    pub fn startup_sync(&self) -> StartupSync {
+        *self.status.startup_sync.lock()
     }
 
     /// Whether the agent's thread works: it does something ten times a second.
@@ -185,6 +190,15 @@ impl Cluster {
             !member.own && alive && to.is_none_or(|to| *to == member.name)
         });
         asked.map(answer).collect()
+    }
+
+    /// Makes the cluster stop expecting `node`, and returns whether it left the member list. A node
+    /// that is alive or suspect stays.
+    pub async fn forget(&self, node: NodeId) -> bool {
+        let (sender, done) = oneshot::channel();
+        self.send(AgentCommand::Forget(node, sender));
+        let _ = timeout(ANSWER_TIMEOUT, done).await;
+        self.members().iter().all(|member| member.node_id != node)
     }
 
     /// Announces to all members that this node is going to leave; it stays a member until it does.

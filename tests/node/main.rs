@@ -10,6 +10,7 @@ mod ending;
 mod events;
 #[path = "../support/pages.rs"]
 mod examples;
+mod forget;
 mod going_down;
 mod grpc;
 #[path = "../support/grpc.rs"]
@@ -24,9 +25,11 @@ mod retries;
 mod route_overrides;
 mod sessions;
 mod shown_config;
+mod startup;
 #[path = "../support/mod.rs"]
 mod support;
 mod tickets;
 mod tls_modes;
+mod user_limits;
 mod waiting;
 mod world;
