@@ -28,6 +28,9 @@
 //! `docs/library.md` walks through them, and `examples/balancer.rs` is a whole small program.
 //! Linux only.
 
+// Proving that the future of an HTTP connection is `Send` exceeds the default depth.
+#![recursion_limit = "256"]
+
 pub mod base;
 
 #[doc(hidden)]

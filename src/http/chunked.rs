@@ -13,7 +13,9 @@ mod trailers;
 
 use std::fmt;
 
-use trailers::is_forwarded;
+use super::header_list::HeaderList;
+use super::message::Field;
+use trailers::{is_forwarded, is_forwarded_name};
 
 /// Most digits of a chunk's size.
 const MOST_DIGITS: u16 = 16;
@@ -151,8 +153,7 @@ impl ChunkedBody {
 
     /// Raises the limit on the trailer section to `max_header`. It never goes below the default.
     pub fn with_max_header(self, max_header: usize) -> Self {
-        let limit = max_header.clamp(LONGEST_TRAILERS.into(), MAX_TRAILER_LIMIT.into());
-        Self { max_trailers: limit as u16, ..self }
+        Self { max_trailers: trailer_limit(max_header), ..self }
     }
 
     /// Takes in the next bytes of the connection, all of `buffer`.
@@ -195,24 +196,15 @@ impl ChunkedBody {
         if self.state == State::Ended { &self.trailers } else { &[] }
     }
 
-    /// Whether a chunk has ended, or none has begun, and the next one has not.
-    pub fn is_between_chunks(&self) -> bool {
-        self.state == State::Size && self.counted == 0
-    }
-
-    /// How many bytes at the front of `text`, which comes next, bring no data: all that lies before the
-    /// next byte of it.
-    pub fn before_data(&self, text: &[u8]) -> usize {
-        let Self { output, state, counted, left, max_trailers, .. } = *self;
-        let mut ahead = Self { output, state, counted, left, max_trailers, ..Self::new(output) };
-        let mut length = 0;
-        while let Some(byte) = text.get(length)
-            && !matches!(ahead.state, State::Data | State::Ended)
-            && ahead.step(*byte).is_ok()
-        {
-            length += 1;
-        }
-        length
+    /// The fields of [`ChunkedBody::trailers`], or `None` if that is empty.
+    pub fn trailer_fields(&self) -> Option<HeaderList> {
+        let lines = Some(self.trailers()).filter(|lines| !lines.is_empty())?;
+        let fields = lines.split(|byte| *byte == b'\n').filter_map(|line| {
+            let colon = line.iter().position(|byte| *byte == b':')?;
+            let name = std::str::from_utf8(&line[..colon]).ok()?;
+            Some(Field { name, value: line[colon + 1..].trim_ascii() })
+        });
+        Some(fields.collect())
     }
 
     /// Takes in a byte that is not data, and tells whether it is part of a body without extensions
@@ -315,6 +307,29 @@ impl ChunkedBody {
         }
         Ok(())
     }
+}
+
+/// Applies the rules for the trailers of a chunked body to trailers that arrived as fields.
+/// `metadata` and `max_header` are as for [`ChunkedBody`].
+///
+/// # Errors
+/// The trailers are too large.
+pub fn filter_trailers<'f>(
+    fields: impl Iterator<Item = Field<'f>>,
+    metadata: bool,
+    max_header: usize,
+) -> Result<HeaderList, ChunkedError> {
+    let mut size = 0;
+    let fields = fields.inspect(|field| size += field.name.len() + 2 + field.value.len());
+    let forwarded = fields.filter(|field| is_forwarded_name(field.name, metadata)).collect();
+    match size <= trailer_limit(max_header).into() {
+        true => Ok(forwarded),
+        false => Err(ChunkedError::TrailersTooLarge),
+    }
+}
+
+fn trailer_limit(max_header: usize) -> u16 {
+    max_header.clamp(LONGEST_TRAILERS.into(), MAX_TRAILER_LIMIT.into()) as u16
 }
 
 /// Whether neither an extension nor a field may have `byte`.

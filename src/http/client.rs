@@ -121,6 +121,12 @@ impl<'b> Origin<'b> {
 }
 
 impl Origin<'_> {
+    /// The same origin with another forwarded host.
+    pub fn with_host<'h>(&self, host: Option<&'h str>) -> Origin<'h> {
+        let Self { connection, trusted, client, scheme, port, .. } = *self;
+        Origin { connection, trusted, client, scheme, host, port }
+    }
+
     /// The origin that an auth service evaluates: the host that `head` is routed by, and its port.
     /// Many front proxies pass a client's `X-Forwarded-Host` on, so nothing is derived from it.
     pub(super) fn as_routed(&self, head: &RequestHead<'_>) -> Origin<'static> {

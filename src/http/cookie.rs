@@ -7,6 +7,7 @@
 use super::encode;
 use super::head::elements;
 use super::message::Field;
+use super::sink::FieldSink;
 
 /// Tells cookies apart by their names.
 pub type CookieFilter<'a> = &'a dyn Fn(&[u8]) -> bool;
@@ -33,23 +34,19 @@ fn parts(cookie: &[u8]) -> Option<(&[u8], &[u8])> {
 
 /// Writes a field of cookies without those that are `hidden`, by their names; nothing where no other
 /// is left.
-pub fn write_others(out: &mut Vec<u8>, field: &Field<'_>, hidden: impl Fn(&[u8]) -> bool) {
-    let start = out.len();
-    out.extend_from_slice(field.name.as_bytes());
-    out.extend_from_slice(b": ");
-    let value = out.len();
-    let cookies = field.value.split(|byte| *byte == b';');
-    let others = cookies.filter(|cookie| !parts(cookie).is_some_and(|(name, _)| hidden(name)));
-    for (place, cookie) in others.enumerate() {
-        if place > 0 {
-            out.push(b';');
+pub fn write_others(out: &mut impl FieldSink, field: &Field<'_>, hidden: impl Fn(&[u8]) -> bool) {
+    out.add_if(field.name, |out| {
+        let start = out.len();
+        let cookies = field.value.split(|byte| *byte == b';');
+        let others = cookies.filter(|cookie| !parts(cookie).is_some_and(|(name, _)| hidden(name)));
+        for (index, cookie) in others.enumerate() {
+            if index > 0 {
+                out.push(b';');
+            }
+            out.extend_from_slice(if index > 0 { cookie } else { cookie.trim_ascii_start() });
         }
-        out.extend_from_slice(if place > 0 { cookie } else { cookie.trim_ascii_start() });
-    }
-    match out[value..].iter().all(|byte| b" \t;".contains(byte)) {
-        true => out.truncate(start),
-        false => out.extend_from_slice(b"\r\n"),
-    }
+        out[start..].iter().any(|byte| !b" \t;".contains(byte))
+    });
 }
 
 /// Which requests bring a cookie when another site has caused them.
@@ -81,15 +78,20 @@ pub struct Attributes<'a> {
 
 /// Writes the field that sets a cookie, which no script can read; `value` writes its value.
 pub fn write_set_cookie(
-    out: &mut Vec<u8>,
+    out: &mut impl FieldSink,
     name: &str,
     value: impl FnOnce(&mut Vec<u8>),
     attributes: &Attributes<'_>,
 ) {
-    out.extend_from_slice(b"Set-Cookie: ");
-    out.extend_from_slice(name.as_bytes());
-    out.push(b'=');
-    value(out);
+    out.add_with("Set-Cookie", |out| {
+        out.extend_from_slice(name.as_bytes());
+        out.push(b'=');
+        value(out);
+        write_attributes(out, attributes);
+    });
+}
+
+fn write_attributes(out: &mut Vec<u8>, attributes: &Attributes<'_>) {
     out.extend_from_slice(b"; Path=");
     out.extend_from_slice(attributes.path.as_bytes());
     if let Some(domain) = attributes.domain {
@@ -111,7 +113,6 @@ pub fn write_set_cookie(
         // The whole cookie would be refused.
         (SameSite::None, false) => b"",
     });
-    out.extend_from_slice(b"\r\n");
 }
 
 /// Whether an answer with these fields is stored by its client at most (RFC 9111, section 5.2.2). That

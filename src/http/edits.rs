@@ -5,6 +5,7 @@ use std::fmt;
 
 use super::encode;
 use super::field_name::{Role, fold_alias, folded, is_alias, is_token, same};
+use super::sink::FieldSink;
 
 /// Writes the value of the edit with that place: those of `set` come first, then those of `add`.
 pub type Values<'a> = &'a dyn Fn(&mut Vec<u8>, usize);
@@ -144,7 +145,7 @@ impl Edits {
 
     /// Writes the fields of `set` and `add`, except for `Host`. One whose value comes out empty is
     /// left out.
-    pub fn write(&self, out: &mut Vec<u8>, values: Values<'_>) {
+    pub fn write(&self, out: &mut impl FieldSink, values: Values<'_>) {
         for (place, name) in self.written.iter().enumerate() {
             if self.host != Some(place) && !name.is_empty() {
                 write_one(out, name, place, values);
@@ -153,7 +154,7 @@ impl Edits {
     }
 
     /// Writes `Host` if it is set, and tells whether it did.
-    pub fn write_host(&self, out: &mut Vec<u8>, values: Values<'_>) -> bool {
+    pub fn write_host(&self, out: &mut impl FieldSink, values: Values<'_>) -> bool {
         self.host.is_some_and(|place| write_one(out, "Host", place, values))
     }
 }
@@ -177,20 +178,14 @@ pub fn check(kind: EditKind, name: &str) -> Result<(), EditError> {
     }
 }
 
-fn write_one(out: &mut Vec<u8>, name: &str, place: usize, values: Values<'_>) -> bool {
-    let start = out.len();
-    out.extend_from_slice(name.as_bytes());
-    out.extend_from_slice(b": ");
-    let value = out.len();
-    values(out, place);
-    // Values hold what clients wrote, decoded perhaps.
-    encode::clean(out, value);
-    if out[value..].iter().all(|byte| *byte == b' ') {
-        out.truncate(start);
-        return false;
-    }
-    out.extend_from_slice(b"\r\n");
-    true
+fn write_one(out: &mut impl FieldSink, name: &str, place: usize, values: Values<'_>) -> bool {
+    out.add_if(name, |out| {
+        let start = out.len();
+        values(out, place);
+        // A value can contain client input.
+        encode::clean(out, start);
+        out[start..].iter().any(|byte| *byte != b' ')
+    })
 }
 
 /// One of 64 bits, by length, first and last letter.

@@ -11,16 +11,18 @@ use super::edits::{Edits, Values};
 use super::encode;
 use super::field_name::{Role, is, is_for_all, same};
 use super::forwarded::may_be_continued;
+use super::header_list::HeaderList;
 use super::hops::{PSEUDONYM, forwards_left};
 use super::message::{Field, Framing, MAX_FIELDS, PROXY_FIELDS, RequestHead, Version};
+use super::sink::{FieldSink, HeadSink};
 use super::upgrade::offered;
 
 mod response;
 mod subrequest;
 
+pub(crate) use response::write_connection;
 pub use response::{ClientFraming, ResponseHop, write_response};
-pub(crate) use response::{write_connection, write_status};
-pub use subrequest::{Subrequest, add_fields, copy_fields, without_conditions, write_subrequest};
+pub use subrequest::{Subrequest, copy_fields, has_conditions, write_subrequest};
 
 /// Which fields tell a backend of the client. What is off is still taken out when an untrusted peer
 /// wrote it, and passes when a trusted one did.
@@ -97,6 +99,8 @@ pub struct RequestHop<'a> {
     pub path: &'a str,
     /// What follows the `?`, if there is one.
     pub query: Option<&'a str>,
+    /// The `Host` for a request that names none.
+    pub default_host: &'a str,
     /// Its id, which the log has as well.
     pub request_id: &'a str,
     /// Whether the backend may get further requests on its connection.
@@ -109,25 +113,20 @@ pub struct RequestHop<'a> {
     pub edits: &'a Edits,
     /// The values of these.
     pub values: Values<'a>,
+    /// Headers that filters added. They are written last.
+    pub added_fields: &'a HeaderList,
 }
 
-/// Composes the request for a backend, always of HTTP/1.1.
+/// Writes the head that a backend receives for the client's `head`.
 ///
 /// `Expect` and `Upgrade` are passed on as `head.expects_continue` and `head.upgrade` say: clear
 /// them in a copy of the head to keep them back.
-pub fn write_request(out: &mut Vec<u8>, head: &RequestHead<'_>, hop: &RequestHop<'_>) {
+pub fn write_request(out: &mut impl HeadSink, head: &RequestHead<'_>, hop: &RequestHop<'_>) {
     let RequestHop { origin, edits, disclosure, .. } = hop;
-    out.reserve(head.length + 512);
-    out.extend_from_slice(head.method.as_bytes());
-    out.push(b' ');
-    out.extend_from_slice(hop.path.as_bytes());
-    if let Some(query) = hop.query {
-        out.push(b'?');
-        out.extend_from_slice(query.as_bytes());
-    }
-    out.extend_from_slice(b" HTTP/1.1\r\n");
+    out.start_request(head.method, hop.path, hop.query);
     if !edits.write_host(out, hop.values) {
-        encode::field(out, "Host", head.host.as_bytes());
+        let host = if head.host.is_empty() { hop.default_host } else { head.host };
+        out.add("Host", host.as_bytes());
     }
 
     let named = named_by_connection(head.fields);
@@ -149,9 +148,7 @@ pub fn write_request(out: &mut Vec<u8>, head: &RequestHead<'_>, hop: &RequestHop
             }
             Role::MaxForwards => match forwards_left(head.method, field) {
                 Some(left) if !edits.replaces(field.name) => {
-                    out.extend_from_slice(b"Max-Forwards: ");
-                    encode::number(out, left.saturating_sub(1));
-                    out.extend_from_slice(b"\r\n");
+                    out.add_number("Max-Forwards", left.saturating_sub(1));
                     false
                 }
                 _ => !named.has(place),
@@ -182,46 +179,50 @@ pub fn write_request(out: &mut Vec<u8>, head: &RequestHead<'_>, hop: &RequestHop
     match head.body {
         // Without it, some servers answer 411.
         Framing::None if has_length || matches!(head.method, "POST" | "PUT" | "PATCH") => {
-            out.extend_from_slice(b"Content-Length: 0\r\n");
+            out.add("Content-Length", b"0");
         }
         body => write_framing(out, body),
     }
     if head.expects_continue {
-        out.extend_from_slice(b"Expect: 100-continue\r\n");
+        out.add("Expect", b"100-continue");
     }
     if let Some(first) = head.upgrade {
         // Nothing but the one option: some backends compare the whole value.
-        out.extend_from_slice(b"Connection: Upgrade\r\nUpgrade: ");
-        out.extend_from_slice(first);
-        for other in offered(head.fields).skip(1) {
-            out.extend_from_slice(b", ");
-            out.extend_from_slice(other);
-        }
-        out.extend_from_slice(b"\r\n");
-    } else {
-        out.extend_from_slice(match (takes_trailers, hop.keep_alive) {
-            (false, true) => b"",
-            (false, false) => b"Connection: close\r\n",
-            (true, true) => b"Connection: TE\r\nTE: trailers\r\n",
-            (true, false) => b"Connection: TE, close\r\nTE: trailers\r\n",
+        out.add("Connection", b"Upgrade");
+        out.add_with("Upgrade", |out| {
+            out.extend_from_slice(first);
+            for other in offered(head.fields).skip(1) {
+                out.extend_from_slice(b", ");
+                out.extend_from_slice(other);
+            }
         });
+    } else if takes_trailers {
+        out.add("Connection", if hop.keep_alive { b"TE" } else { b"TE, close" });
+        out.add("TE", b"trailers");
+    } else if !hop.keep_alive {
+        out.add("Connection", b"close");
     }
     write_disclosure(out, head, hop, has_real_ip);
     edits.write(out, hop.values);
-    out.extend_from_slice(b"\r\n");
+    out.add_all(hop.added_fields.iter());
+    out.end_head();
 }
 
 /// Writes a field as it came, but for cookies that are hidden.
-fn write_field(out: &mut Vec<u8>, field: &Field<'_>, hidden_cookies: Option<CookieFilter<'_>>) {
+fn write_field(
+    out: &mut impl FieldSink,
+    field: &Field<'_>,
+    hidden_cookies: Option<CookieFilter<'_>>,
+) {
     match hidden_cookies.filter(|_| cookie::is_cookies(field)) {
         Some(hidden) => cookie::write_others(out, field, hidden),
-        None => encode::field(out, field.name, field.value),
+        None => out.add(field.name, field.value),
     }
 }
 
 /// Tells the backend of the client.
 fn write_disclosure(
-    out: &mut Vec<u8>,
+    out: &mut impl FieldSink,
     head: &RequestHead<'_>,
     hop: &RequestHop<'_>,
     has_real_ip: bool,
@@ -232,84 +233,74 @@ fn write_disclosure(
     let host = origin.host.unwrap_or(head.host);
 
     if disclosure.forwarded_for && !edits.replaces("X-Forwarded-For") {
-        let continued = continue_list(out, "X-Forwarded-For", earlier, Role::ForwardedFor);
-        if !continued && origin.client != peer {
-            // The proxies before have told of it by `Forwarded` alone.
-            encode::address(out, origin.client);
-            out.extend_from_slice(b", ");
-        }
-        encode::address(out, peer);
-        out.extend_from_slice(b"\r\n");
+        out.add_with("X-Forwarded-For", |out| {
+            if !continue_list(out, earlier, Role::ForwardedFor) && origin.client != peer {
+                // Earlier proxies reported the client only in `Forwarded`.
+                encode::address(out, origin.client);
+                out.extend_from_slice(b", ");
+            }
+            encode::address(out, peer);
+        });
     }
     if disclosure.forwarded_proto && !edits.replaces("X-Forwarded-Proto") {
-        encode::field(out, "X-Forwarded-Proto", origin.scheme.as_str().as_bytes());
+        out.add("X-Forwarded-Proto", origin.scheme.as_str().as_bytes());
     }
     if disclosure.forwarded_host && !host.is_empty() && !edits.replaces("X-Forwarded-Host") {
-        encode::field(out, "X-Forwarded-Host", host.as_bytes());
+        out.add("X-Forwarded-Host", host.as_bytes());
     }
     if disclosure.forwarded_port && !edits.replaces("X-Forwarded-Port") {
-        out.extend_from_slice(b"X-Forwarded-Port: ");
-        encode::number(out, origin.port.into());
-        out.extend_from_slice(b"\r\n");
+        out.add_number("X-Forwarded-Port", origin.port.into());
     }
     let real_ip = disclosure.real_ip || (origin.trusted && has_real_ip);
     if real_ip && !edits.replaces("X-Real-IP") {
-        out.extend_from_slice(b"X-Real-IP: ");
-        encode::address(out, origin.client);
-        out.extend_from_slice(b"\r\n");
+        out.add_with("X-Real-IP", |out| encode::address(out, origin.client));
     }
     if disclosure.forwarded && !edits.replaces("Forwarded") {
-        // Applications look at the first element. Where the proxies before have told of the client
-        // in other fields, it is the client's; otherwise theirs come first, and this is one hop
-        // more.
-        let (node, scheme, host) = if continue_list(out, "Forwarded", earlier, Role::Forwarded) {
-            (peer, origin.connection.scheme, head.host)
-        } else {
-            (origin.client, origin.scheme, host)
-        };
-        out.extend_from_slice(b"for=");
-        encode::node(out, node);
-        if !host.is_empty() {
-            out.extend_from_slice(b";host=");
-            encode::token_or_quoted(out, host);
-        }
-        out.extend_from_slice(b";proto=");
-        out.extend_from_slice(scheme.as_str().as_bytes());
-        out.extend_from_slice(b"\r\n");
+        out.add_with("Forwarded", |out| {
+            // Applications read the first element. If earlier proxies wrote elements, this one
+            // describes one more hop. Otherwise it describes the client.
+            let (node, scheme, host) = match continue_list(out, earlier, Role::Forwarded) {
+                true => (peer, origin.connection.scheme, head.host),
+                false => (origin.client, origin.scheme, host),
+            };
+            out.extend_from_slice(b"for=");
+            encode::node(out, node);
+            if !host.is_empty() {
+                out.extend_from_slice(b";host=");
+                encode::token_or_quoted(out, host);
+            }
+            out.extend_from_slice(b";proto=");
+            out.extend_from_slice(scheme.as_str().as_bytes());
+        });
     }
     if disclosure.via && !edits.replaces("Via") {
         write_via(out, head.fields, head.version);
     }
     if !edits.replaces("X-Request-Id") {
-        encode::field(out, "X-Request-Id", hop.request_id.as_bytes());
+        out.add("X-Request-Id", hop.request_id.as_bytes());
     }
 }
 
-fn write_framing(out: &mut Vec<u8>, framing: Framing) {
+fn write_framing(out: &mut impl FieldSink, framing: Framing) {
     match framing {
         Framing::None | Framing::UntilClose => {}
-        Framing::Chunked => out.extend_from_slice(b"Transfer-Encoding: chunked\r\n"),
-        Framing::Length(length) => {
-            out.extend_from_slice(b"Content-Length: ");
-            encode::number(out, length);
-            out.extend_from_slice(b"\r\n");
-        }
+        Framing::Chunked => out.add("Transfer-Encoding", b"chunked"),
+        Framing::Length(length) => out.add_number("Content-Length", length),
     }
 }
 
-fn write_via(out: &mut Vec<u8>, earlier: &[Field<'_>], version: Version) {
-    continue_list(out, "Via", earlier, Role::Via);
-    out.extend_from_slice(version.number().as_bytes());
-    out.push(b' ');
-    out.extend_from_slice(PSEUDONYM.as_bytes());
-    out.extend_from_slice(b"\r\n");
+fn write_via(out: &mut impl FieldSink, earlier: &[Field<'_>], version: Version) {
+    out.add_with("Via", |out| {
+        continue_list(out, earlier, Role::Via);
+        out.extend_from_slice(version.number().as_bytes());
+        out.push(b' ');
+        out.extend_from_slice(PSEUDONYM.as_bytes());
+    });
 }
 
-/// Begins the field `name` with all that `earlier` ones of that role hold, ready for one element
-/// more. Tells whether there were any.
-fn continue_list(out: &mut Vec<u8>, name: &str, earlier: &[Field<'_>], role: Role) -> bool {
-    out.extend_from_slice(name.as_bytes());
-    out.extend_from_slice(b": ");
+/// Writes the values of the `earlier` headers with this role, each followed by a comma. Returns
+/// whether there were any.
+fn continue_list(out: &mut Vec<u8>, earlier: &[Field<'_>], role: Role) -> bool {
     let start = out.len();
     for field in earlier {
         if !field.value.is_empty()

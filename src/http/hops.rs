@@ -12,17 +12,25 @@ pub(super) const PSEUDONYM: &str = "tidegate";
 /// connection is left.
 const MOST_PASSES: usize = 16;
 
-/// The status and the reason by which a request ends here that should go to a backend; `None`: it
-/// may go on.
-pub fn last_hop(head: &RequestHead<'_>) -> Option<(u16, &'static str)> {
+/// Why a request must not be forwarded any further.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LastHop {
+    /// `Max-Forwards` is 0.
+    MaxForwards,
+    /// `Via` shows a forwarding loop.
+    Loop,
+}
+
+/// The status and the reason if the request ends at this proxy, or `None` if it may be forwarded.
+pub fn last_hop(head: &RequestHead<'_>) -> Option<(u16, LastHop)> {
     if head.fields.iter().any(|field| forwards_left(head.method, field) == Some(0)) {
         // Whoever asks so wants an answer of this proxy's own. It reflects no requests.
         let status = if head.method == "TRACE" { 405 } else { 204 };
-        return Some((status, "max_forwards"));
+        return Some((status, LastHop::MaxForwards));
     }
     let vias = head.fields.iter().filter(|field| is(field, "via"));
     let passes = vias.flat_map(|via| elements(via.value)).filter(|proxy| is_ours(proxy)).count();
-    (passes >= MOST_PASSES).then_some((508, "loop"))
+    (passes >= MOST_PASSES).then_some((508, LastHop::Loop))
 }
 
 /// How many more proxies `field` lets a request pass. Of OPTIONS and TRACE only (RFC 9110, section
@@ -52,7 +60,7 @@ mod tests {
     use super::super::request::parse_request;
     use super::*;
 
-    fn last(method: &str, fields: &str) -> Option<(u16, &'static str)> {
+    fn last(method: &str, fields: &str) -> Option<(u16, LastHop)> {
         let bytes = format!("{method} / HTTP/1.1\r\nHost: a\r\n{fields}\r\n");
         let mut space = FieldSpace::new();
         let head = parse_request(bytes.as_bytes(), &mut space, &HeadLimits::default());
@@ -61,9 +69,9 @@ mod tests {
 
     #[test]
     fn a_request_that_may_go_no_further_ends_here() {
-        assert_eq!(last("OPTIONS", "max-forwards: 0\r\n"), Some((204, "max_forwards")));
-        assert_eq!(last("OPTIONS", "Max-Forwards: 00\r\n"), Some((204, "max_forwards")));
-        assert_eq!(last("TRACE", "Max-Forwards: 0\r\n"), Some((405, "max_forwards")));
+        assert_eq!(last("OPTIONS", "max-forwards: 0\r\n"), Some((204, LastHop::MaxForwards)));
+        assert_eq!(last("OPTIONS", "Max-Forwards: 00\r\n"), Some((204, LastHop::MaxForwards)));
+        assert_eq!(last("TRACE", "Max-Forwards: 0\r\n"), Some((405, LastHop::MaxForwards)));
         for value in ["1", "", "-0", "0, 0", "x", "99999999999999999999999"] {
             assert_eq!(last("OPTIONS", &format!("Max-Forwards: {value}\r\n")), None, "{value}");
         }
@@ -74,8 +82,8 @@ mod tests {
     fn a_circle_ends_and_a_chain_does_not() {
         let via = |times: usize| format!("Via: 1.1 front{}\r\n", ", 1.0  tidegate".repeat(times));
         assert_eq!(last("GET", &via(MOST_PASSES - 1)), None);
-        assert_eq!(last("GET", &via(MOST_PASSES)), Some((508, "loop")));
-        assert_eq!(last("GET", &via(1).repeat(MOST_PASSES)), Some((508, "loop")));
+        assert_eq!(last("GET", &via(MOST_PASSES)), Some((508, LastHop::Loop)));
+        assert_eq!(last("GET", &via(1).repeat(MOST_PASSES)), Some((508, LastHop::Loop)));
         let others = ", 1.1 tidegates, 1.1 a (tidegate), tidegate".repeat(MOST_PASSES);
         assert_eq!(last("GET", &format!("Via: a{others}\r\n")), None);
     }

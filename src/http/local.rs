@@ -5,15 +5,19 @@
 
 mod grpc;
 
+use std::borrow::Cow;
+
 use super::accept::Format;
 use super::compression::is_digest;
 use super::edits::{Edits, Values};
 use super::encode;
 use super::error_page::ErrorPage;
 use super::field_name::{begins, is};
-use super::forward::{write_connection, write_status};
+use super::forward::write_connection;
 use super::grpc::GrpcStatus;
+use super::header_list::HeaderList;
 use super::message::Version;
+use super::sink::{FieldSink, HeadSink};
 use super::status::phrase;
 
 /// What goes into an answer from the request and its connection.
@@ -35,10 +39,15 @@ pub struct LocalHop<'a> {
     pub grpc: Option<GrpcStatus>,
     /// The user's page for this status.
     pub page: Option<&'a ErrorPage>,
+    /// The rate limits to report. A 429 without [`LocalResponse::retry_after`] tells the client to
+    /// wait until the exhausted ones have reset.
+    pub limits: &'a [RateLimit<'a>],
     /// The route's changes: without its CORS fields, for one, a script cannot even see a 429.
     pub edits: &'a Edits,
     /// The values of these.
     pub values: Values<'a>,
+    /// Headers that filters added.
+    pub added_fields: &'a HeaderList,
 }
 
 /// A limit that a request has met, as clients are told of it.
@@ -64,7 +73,6 @@ pub struct LocalResponse<'a> {
     allow: &'a [&'a str],
     realm: Option<&'a str>,
     retry_after: Option<u64>,
-    limits: &'a [RateLimit<'a>],
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -91,7 +99,7 @@ impl<'a> LocalResponse<'a> {
     }
 
     const fn new(status: u16, content: Content<'a>) -> Self {
-        Self { status, content, allow: &[], realm: None, retry_after: None, limits: &[] }
+        Self { status, content, allow: &[], realm: None, retry_after: None }
     }
 
     /// The methods that would be taken, with a 405.
@@ -109,87 +117,84 @@ impl<'a> LocalResponse<'a> {
         Self { retry_after: Some(seconds), ..self }
     }
 
-    /// The limits that were asked. Without [`LocalResponse::retry_after`] the client is told to wait until
-    /// those that are spent are whole again.
-    pub const fn limits(self, limits: &'a [RateLimit<'a>]) -> Self {
-        Self { limits, ..self }
+    /// Writes the head, and returns the body to send after it.
+    pub fn write(&self, out: &mut impl HeadSink, hop: &LocalHop<'_>) -> Cow<'a, [u8]> {
+        let edits = hop.edits.sparing(|name| self.needs(name, hop.limits));
+        let hop = &LocalHop { edits: &edits, ..*hop };
+        let body = match (self.content, hop.grpc) {
+            (Content::Error { reason }, Some(status)) => {
+                self.write_grpc_error(out, hop, status, reason);
+                Cow::Borrowed(&[][..])
+            }
+            _ => self.write_http(out, hop),
+        };
+        write_limits(out, hop.limits);
+        add_default(out, hop, "X-Request-Id", hop.request_id.as_bytes());
+        write_connection(out, hop.version, hop.keep_alive);
+        hop.edits.write(out, hop.values);
+        out.add_all(hop.added_fields.iter());
+        out.end_head();
+        body
     }
 
-    /// Writes the whole answer, its body included.
-    pub fn write(&self, out: &mut Vec<u8>, hop: &LocalHop<'_>) {
-        let edits = hop.edits.sparing(|name| self.needs(name));
-        let hop = &LocalHop { edits: &edits, ..*hop };
-        if let (Content::Error { reason }, Some(status)) = (self.content, hop.grpc) {
-            return self.write_to_grpc(out, hop, (status, reason));
-        }
-        let own = |out: &mut Vec<u8>, name: &str, value: &[u8]| own_field(out, hop, name, value);
-        let mut composed = Vec::new();
+    fn write_http(&self, out: &mut impl HeadSink, hop: &LocalHop<'_>) -> Cow<'a, [u8]> {
         let (content_type, body) = match self.content {
             Content::Error { reason } => {
-                (self.compose(&mut composed, reason, hop), composed.as_slice())
+                let mut body = Vec::new();
+                (self.compose(&mut body, reason, hop), Cow::Owned(body))
             }
-            Content::Redirect { .. } => ("", &[][..]),
-            Content::Fixed { content_type, body } => (content_type, body),
+            Content::Redirect { .. } => ("", Cow::Borrowed(&[][..])),
+            Content::Fixed { content_type, body } => (content_type, Cow::Borrowed(body)),
         };
-        let bodiless = matches!(self.status, 100..=199 | 204 | 304);
+        let has_body = !matches!(self.status, 100..=199 | 204 | 304);
 
-        write_status(out, self.status, phrase(self.status));
-        own(out, "Server", b"tidegate");
-        own(out, "Date", hop.date.as_bytes());
-        if !bodiless {
+        out.start_response(self.status, phrase(self.status));
+        add_default(out, hop, "Server", b"tidegate");
+        add_default(out, hop, "Date", hop.date.as_bytes());
+        if has_body {
             if !content_type.is_empty() {
-                own(out, "Content-Type", content_type.as_bytes());
+                add_default(out, hop, "Content-Type", content_type.as_bytes());
             }
-            out.extend_from_slice(b"Content-Length: ");
-            encode::number(out, body.len() as u64);
-            out.extend_from_slice(b"\r\n");
+            out.add_number("Content-Length", body.len() as u64);
         }
         match self.content {
-            // Caches may keep a 404 or a 405 of their own accord; the next request may fare better. It
-            // stands beside what the route says of its pages, and of the two the stricter counts
-            // (RFC 9111, section 4.2.1).
-            Content::Error { .. } => encode::field(out, "Cache-Control", b"no-store"),
+            // Caches may store a 404 or 405 by default. If the route also sets `Cache-Control`, the
+            // stricter directive applies (RFC 9111, section 4.2.1).
+            Content::Error { .. } => out.add("Cache-Control", b"no-store"),
             Content::Redirect { location } => {
                 let mut uri = Vec::with_capacity(location.len());
                 encode::uri(&mut uri, location);
-                own(out, "Location", &uri);
+                add_default(out, hop, "Location", &uri);
             }
             Content::Fixed { .. } => {}
         }
-        // A 204 is the answer to an OPTIONS that goes no further.
+        // The 204 is the response to an OPTIONS request with `Max-Forwards: 0`.
         if self.status == 405 || (self.status == 204 && !self.allow.is_empty()) {
-            own(out, "Allow", self.allow.join(", ").as_bytes());
+            add_default(out, hop, "Allow", self.allow.join(", ").as_bytes());
         }
         if let Some(realm) = self.realm.filter(|_| self.status == 401) {
             let mut challenge = b"Basic realm=".to_vec();
             encode::quoted(&mut challenge, realm);
             challenge.extend_from_slice(b", charset=\"UTF-8\"");
-            own(out, "WWW-Authenticate", &challenge);
+            add_default(out, hop, "WWW-Authenticate", &challenge);
         }
-        if let Some(seconds) = self.wait() {
-            own(out, "Retry-After", seconds.to_string().as_bytes());
+        if let Some(seconds) = self.wait(hop.limits) {
+            add_default(out, hop, "Retry-After", seconds.to_string().as_bytes());
         }
-        write_limits(out, self.limits);
-        own(out, "X-Request-Id", hop.request_id.as_bytes());
-        write_connection(out, hop.version, hop.keep_alive);
-        hop.edits.write(out, hop.values);
-        out.extend_from_slice(b"\r\n");
-        if !hop.is_head && !bodiless {
-            out.extend_from_slice(body);
-        }
+        if has_body && !hop.is_head { body } else { Cow::Borrowed(&[]) }
     }
 
     /// Whether the answer would not do its work, or would lie, if the route changed the field `name` in
     /// it. What a route answers by itself is the user's, with all its fields.
-    fn needs(&self, name: &str) -> bool {
+    fn needs(&self, name: &str, limits: &[RateLimit<'_>]) -> bool {
         match self.content {
             Content::Fixed { .. } => false,
             Content::Redirect { .. } => is(name, "location") || describes_content(name),
             Content::Error { .. } => {
                 (is(name, "www-authenticate") && self.status == 401 && self.realm.is_some())
                     || (is(name, "allow") && self.status == 405)
-                    || (is(name, "retry-after") && self.wait().is_some())
-                    || (begins(name, "ratelimit") && !self.limits.is_empty())
+                    || (is(name, "retry-after") && self.wait(limits).is_some())
+                    || (begins(name, "ratelimit") && !limits.is_empty())
                     || begins(name, "grpc-")
                     || describes_content(name)
             }
@@ -197,9 +202,9 @@ impl<'a> LocalResponse<'a> {
     }
 
     /// Seconds after which to try again, if that is known.
-    fn wait(&self) -> Option<u64> {
+    fn wait(&self, limits: &[RateLimit<'_>]) -> Option<u64> {
         // Whoever was admitted may take the last of it, and has nothing to try again.
-        let spent = self.limits.iter().filter(|limit| self.status == 429 && limit.remaining == 0);
+        let spent = limits.iter().filter(|limit| self.status == 429 && limit.remaining == 0);
         let seconds = self.retry_after.or_else(|| spent.map(|limit| limit.reset).max());
         // Zero would be taken for "at once", again and again.
         seconds.map(|seconds| seconds.max(1))
@@ -266,14 +271,15 @@ pub(crate) fn describes_content(name: &str) -> bool {
         || is_digest(name)
 }
 
-/// Writes a field of this proxy's own, unless the route has another one for it.
-fn own_field(out: &mut Vec<u8>, hop: &LocalHop<'_>, name: &str, value: &[u8]) {
+/// Adds a header unless the route sets or removes it.
+fn add_default(out: &mut impl FieldSink, hop: &LocalHop<'_>, name: &str, value: &[u8]) {
     if !hop.edits.replaces(name) {
-        let start = out.len();
-        encode::field(out, name, value);
-        // Types and names come from a configuration.
-        let end = out.len() - 2;
-        encode::clean(&mut out[..end], start);
+        out.add_with(name, |out| {
+            let start = out.len();
+            out.extend_from_slice(value);
+            // Content types and realms come from the configuration.
+            encode::clean(out, start);
+        });
     }
 }
 
@@ -282,22 +288,25 @@ fn own_field(out: &mut Vec<u8>, hop: &LocalHop<'_>, name: &str, value: &[u8]) {
 ///
 /// Draft 12 has renamed the parameters `r` and `t` of drafts 8 to 11 to `a` and `w`. Both are
 /// written: each revision has its readers pass over parameters that it does not know.
-pub fn write_limits(out: &mut Vec<u8>, limits: &[RateLimit<'_>]) {
+pub fn write_limits(out: &mut impl FieldSink, limits: &[RateLimit<'_>]) {
     if limits.is_empty() {
         return;
     }
     let mut list = |name: &str, parameters: fn(&RateLimit<'_>) -> [(&'static str, u64); 4]| {
-        out.extend_from_slice(name.as_bytes());
-        for (place, limit) in limits.iter().enumerate() {
-            out.extend_from_slice(if place == 0 { b": " } else { b", " });
-            encode::quoted(out, limit.name);
-            for (key, value) in parameters(limit).into_iter().filter(|(key, _)| !key.is_empty()) {
-                out.extend_from_slice(key.as_bytes());
-                // The most that an integer of a structured field may be.
-                encode::number(out, value.min(999_999_999_999_999));
+        out.add_with(name, |out| {
+            for (place, limit) in limits.iter().enumerate() {
+                if place > 0 {
+                    out.extend_from_slice(b", ");
+                }
+                encode::quoted(out, limit.name);
+                for (key, value) in parameters(limit).into_iter().filter(|(key, _)| !key.is_empty())
+                {
+                    out.extend_from_slice(key.as_bytes());
+                    // The most that an integer of a structured field may be.
+                    encode::number(out, value.min(999_999_999_999_999));
+                }
             }
-        }
-        out.extend_from_slice(b"\r\n");
+        });
     };
     list("RateLimit-Policy", |limit| {
         [(";q=", limit.quota), (";w=", limit.window.max(1)), ("", 0), ("", 0)]

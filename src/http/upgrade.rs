@@ -19,6 +19,11 @@ impl Offer {
         Some(Offer(protocols.join(&b","[..]).into()))
     }
 
+    /// Whether WebSocket is among the protocols.
+    pub fn includes_websocket(&self) -> bool {
+        elements(&self.0).any(|protocol| protocol.eq_ignore_ascii_case(b"websocket"))
+    }
+
     /// Whether the answer, a 101, says what it goes over to, and nothing that was not offered. HTTP/1.1 may
     /// go on above it, as above TLS (RFC 2817, section 3.3).
     pub fn allows(&self, answer: &ResponseHead<'_>) -> bool {

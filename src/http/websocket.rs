@@ -21,13 +21,13 @@ impl Handshake {
     /// With a key of these bytes, which are to be random.
     pub fn new(random: [u8; 16]) -> Self {
         let key = Base64::encode_string(&random);
-        Handshake { accept: accept(&key), key }
+        Handshake { accept: accept(key.as_bytes()), key }
     }
 }
 
 /// `Sec-WebSocket-Accept` for a key.
-pub fn accept(key: &str) -> String {
-    let hash = digest(&SHA1_FOR_LEGACY_USE_ONLY, [key, GUID].concat().as_bytes());
+pub fn accept(key: &[u8]) -> String {
+    let hash = digest(&SHA1_FOR_LEGACY_USE_ONLY, &[key, GUID.as_bytes()].concat());
     Base64::encode_string(hash.as_ref())
 }
 

@@ -1,37 +1,58 @@
-//! Streams of HTTP/2 that read and write as connections of HTTP/1.1 do, so that whatever carries
-//! requests and answers need not know by which version either side speaks.
+//! HTTP/2 connections and their streams.
 //!
-//! ```text
-//!   HEADERS ──▶ crate::http::h2 ──▶ head           text of an answer ──▶ ServedStream ──▶ HEADERS
-//!   DATA, trailers ──▶ Incoming ──▶ text           text of a body ─────▶ Outgoing ──────▶ DATA, trailers
-//! ```
-//!
-//! Towards a backend it is the other way round: text of a request goes to an [`AskedStream`], and its
-//! answer is read from it. A [`SharedConnection`] carries many of them.
-//!
-//! Bodies without a length are chunked in the text. What a peer does not take waits with who sends:
-//! a stream holds no more than its windows allow.
+//! A [`ServerStream`] carries a client's request, and an [`AskedStream`] a request to a backend.
+//! Heads and trailers pass through their methods as the types of the `http` crate. Reading and
+//! writing a stream moves only the payload of DATA frames, so bodies and tunnels use the same relay
+//! code as sockets. A stream buffers no more than its flow control windows allow.
 
-mod asked;
+mod client_stream;
 mod frame_io;
-mod incoming;
 mod link;
 mod liveness;
-mod outgoing;
 mod place;
-mod served;
+mod recv_body;
+mod send_body;
+mod server_stream;
 mod shared_connection;
-mod websocket;
 
-pub(crate) use asked::AskedStream;
+pub(crate) use client_stream::AskedStream;
 pub(crate) use link::{Link, LinkIo};
 pub(crate) use place::RoomObserver;
-pub(crate) use served::{RequestBody, ServedStream};
+pub(crate) use server_stream::ServerStream;
 pub(crate) use shared_connection::SharedConnection;
 
 use std::io;
 
-/// As a socket would report it.
+use http::HeaderMap;
+
+use super::MessageStream;
+
+/// Takes the trailers that ended the body received on `stream`.
+pub(crate) fn take_trailers(stream: &mut MessageStream) -> Option<HeaderMap> {
+    if let Some(server) = stream.downcast_mut::<ServerStream>() {
+        return server.take_trailers();
+    }
+    stream.downcast_mut::<AskedStream>()?.take_trailers()
+}
+
+/// Ends the body sent on `stream` once `length` bytes in total have been written. Calling this
+/// before the last write lets that DATA frame end the stream.
+///
+/// # Errors
+/// The stream was reset.
+pub(crate) fn end_body(
+    stream: &mut MessageStream,
+    length: u64,
+    trailers: Option<HeaderMap>,
+) -> io::Result<()> {
+    let body = match stream.downcast_mut::<ServerStream>() {
+        Some(server) => server.send_body(),
+        None => stream.downcast_mut::<AskedStream>().and_then(AskedStream::send_body),
+    };
+    body.ok_or(io::ErrorKind::BrokenPipe)?.end_at(length, trailers)
+}
+
+/// Converts `error` to what a socket would report.
 fn to_io(error: h2::Error) -> io::Error {
     match error.is_reset() || error.is_go_away() {
         true => io::Error::new(io::ErrorKind::ConnectionReset, error),

@@ -43,15 +43,15 @@ fn passes(input: &str, sent: &str) {
 }
 
 #[test]
-fn what_comes_before_the_next_data_is_known() {
+fn trailers_are_filtered_alike_as_text_and_as_fields() {
     let mut body = ChunkedBody::new(Output::Apart);
-    assert!(body.is_between_chunks());
-    assert_eq!(body.before_data(b"5\r\nhello\r\n0\r\n\r\n"), 3);
-    assert_eq!(body.before_data(b"0\r\na: b\r\n\r\n"), 11);
-    body.filter(&mut b"5\r\nhel".to_vec()).unwrap();
-    assert_eq!((body.before_data(b"lo\r\n"), body.is_between_chunks()), (0, false));
-    body.filter(&mut b"lo\r\n".to_vec()).unwrap();
-    assert_eq!((body.before_data(b"0\r\n\r\n"), body.is_between_chunks()), (5, true));
+    body.filter(&mut b"0\r\nX-Sum:1 \r\nHost: a\r\n\r\n".to_vec()).unwrap();
+    let fields = [Field { name: "X-Sum", value: b"1" }, Field { name: "Host", value: b"a" }];
+    let filtered = filter_trailers(fields.into_iter(), false, 0).unwrap();
+    assert!(filtered.iter().eq([fields[0]]));
+    assert_eq!(body.trailer_fields(), Some(filtered));
+    let large = [Field { name: "a", value: &[b'x'; 32 * 1024] }];
+    assert_eq!(filter_trailers(large.into_iter(), false, 0), Err(ChunkedError::TrailersTooLarge));
 }
 
 #[test]

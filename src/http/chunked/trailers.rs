@@ -58,13 +58,17 @@ pub(super) fn is_forwarded(line: &[u8], metadata: bool) -> Option<bool> {
     if name.is_empty() || !name.iter().all(|byte| is_token_byte(*byte)) {
         return None;
     }
-    let name = std::str::from_utf8(name).ok()?;
+    Some(is_forwarded_name(std::str::from_utf8(name).ok()?, metadata))
+}
+
+/// Whether the trailer called `name` is forwarded. `metadata` is set for gRPC responses.
+pub(super) fn is_forwarded_name(name: &str, metadata: bool) -> bool {
     if metadata {
-        return Some(!Role::of(name).is_connection_specific());
+        return !Role::of(name).is_connection_specific();
     }
     let folded: String = name.bytes().map(|byte| char::from(fold_alias(byte))).collect();
     let dropped = DROPPED.binary_search(&&*folded).is_ok() || is_override(name);
-    Some(!dropped && Role::of(name) == Role::EndToEnd)
+    !dropped && Role::of(name) == Role::EndToEnd
 }
 
 #[cfg(test)]

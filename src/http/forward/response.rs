@@ -2,9 +2,10 @@
 
 use super::super::connection_auth::is_proxy_login;
 use super::super::edits::{Edits, Values};
-use super::super::encode;
 use super::super::field_name::Role;
+use super::super::header_list::HeaderList;
 use super::super::message::{Framing, ResponseHead, Version};
+use super::super::sink::{FieldSink, HeadSink};
 use super::{named_by_connection, write_framing, write_via};
 
 /// What an answer goes on with, beside its head.
@@ -18,8 +19,8 @@ pub struct ResponseHop<'a> {
     pub date: &'a dyn Fn(&mut Vec<u8>),
     /// Whether to add to `Via`.
     pub via: bool,
-    /// Fields of this proxy's own, whole lines: a sticky cookie, `Age`.
-    pub added_fields: &'a [u8],
+    /// Headers that filters added, such as a sticky cookie.
+    pub added_fields: &'a HeaderList,
     /// The route's changes.
     pub edits: &'a Edits,
     /// The values of these.
@@ -37,7 +38,7 @@ pub struct ClientFraming {
 
 /// Composes an answer for a client of HTTP/1.1 or 1.0, and says how its body goes on.
 pub fn write_response(
-    out: &mut Vec<u8>,
+    out: &mut impl HeadSink,
     head: &ResponseHead<'_>,
     hop: &ResponseHop<'_>,
 ) -> ClientFraming {
@@ -50,8 +51,7 @@ pub fn write_response(
     };
     let keep_alive = hop.keep_alive && framing != Framing::UntilClose;
 
-    out.reserve(head.length + hop.added_fields.len() + 256);
-    write_status(out, head.status, head.reason);
+    out.start_response(head.status, head.reason);
     let named = named_by_connection(head.fields);
     let (mut has_date, mut length, mut upgrades) = (false, None, false);
     for (place, field) in head.fields.iter().enumerate() {
@@ -79,11 +79,11 @@ pub fn write_response(
             _ => !role.is_connection_specific() && !named.has(place),
         };
         if passes && !edits.replaces(field.name) {
-            encode::field(out, field.name, field.value);
+            out.add(field.name, field.value);
         }
     }
     if interim {
-        out.extend_from_slice(b"\r\n");
+        out.end_head();
         return ClientFraming { framing: Framing::None, keep_alive: hop.keep_alive };
     }
 
@@ -91,7 +91,7 @@ pub fn write_response(
         // To HEAD, and with 304, it tells of the body that a GET would bring.
         (Framing::None, Some(length)) if head.status != 204 && !switches => {
             if !length.is_empty() && length.iter().all(u8::is_ascii_digit) {
-                encode::field(out, "Content-Length", length);
+                out.add("Content-Length", length);
             }
         }
         _ => write_framing(out, framing),
@@ -100,43 +100,30 @@ pub fn write_response(
     if upgrades {
         let stays = keep_alive || switches;
         let options: &[u8] = if stays { b"Upgrade" } else { b"Upgrade, close" };
-        encode::field(out, "Connection", options);
+        out.add("Connection", options);
         for field in head.fields.iter().filter(|field| Role::of(field.name) == Role::Upgrade) {
-            encode::field(out, "Upgrade", field.value);
+            out.add("Upgrade", field.value);
         }
     } else {
         write_connection(out, hop.version, keep_alive);
     }
     if !has_date && !edits.replaces("Date") {
-        out.extend_from_slice(b"Date: ");
-        (hop.date)(out);
-        out.extend_from_slice(b"\r\n");
+        out.add_with("Date", hop.date);
     }
     if hop.via && !edits.replaces("Via") {
         write_via(out, head.fields, head.version);
     }
-    out.extend_from_slice(hop.added_fields);
+    out.add_all(hop.added_fields.iter());
     edits.write(out, hop.values);
-    out.extend_from_slice(b"\r\n");
+    out.end_head();
     ClientFraming { framing, keep_alive }
 }
 
-/// The status line. It names this proxy's version, whatever the client's is.
-pub(crate) fn write_status(out: &mut Vec<u8>, status: u16, reason: &str) {
-    out.extend_from_slice(b"HTTP/1.1 ");
-    // It has three digits.
-    let digits = [status / 100, status / 10 % 10, status % 10].map(|digit| b'0' + digit as u8);
-    out.extend_from_slice(&digits);
-    out.push(b' ');
-    out.extend_from_slice(reason.as_bytes());
-    out.extend_from_slice(b"\r\n");
-}
-
 /// `Connection`, where the client would otherwise expect the opposite.
-pub(crate) fn write_connection(out: &mut Vec<u8>, version: Version, keep_alive: bool) {
+pub(crate) fn write_connection(out: &mut impl FieldSink, version: Version, keep_alive: bool) {
     match (version, keep_alive) {
         (Version::Http11, true) | (Version::Http2, _) => {}
-        (Version::Http10, true) => out.extend_from_slice(b"Connection: keep-alive\r\n"),
-        (_, false) => out.extend_from_slice(b"Connection: close\r\n"),
+        (Version::Http10, true) => out.add("Connection", b"keep-alive"),
+        (_, false) => out.add("Connection", b"close"),
     }
 }

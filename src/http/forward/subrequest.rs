@@ -9,8 +9,10 @@ use super::super::cookie::CookieFilter;
 use super::super::edits::Edits;
 use super::super::encode;
 use super::super::field_name::{Role, begins, begins_as_alias, is_alias, same};
+use super::super::header_list::HeaderList;
 use super::super::message::{Field, RequestHead};
 use super::super::overrides::is_override;
+use super::super::sink::{FieldSink, HeadSink};
 use super::{Disclosure, RequestHop, named_by_connection, write_disclosure, write_field};
 use crate::http::client::Origin;
 
@@ -32,6 +34,8 @@ pub struct Subrequest<'a> {
     pub reserved: &'a [String],
     /// The cookies that are kept from it, as from the backend; `None`: all pass.
     pub hidden_cookies: Option<CookieFilter<'a>>,
+    /// Whether to omit conditional and range headers; see [`has_conditions`].
+    pub is_unconditional: bool,
 }
 
 /// All that there is to tell.
@@ -45,12 +49,9 @@ const TOLD: Disclosure = Disclosure {
 };
 
 /// Composes the question about the request of `head`.
-pub fn write_subrequest(out: &mut Vec<u8>, head: &RequestHead<'_>, sub: &Subrequest<'_>) {
-    out.reserve(head.length + 512);
-    out.extend_from_slice(b"GET ");
-    out.extend_from_slice(sub.target.as_bytes());
-    out.extend_from_slice(b" HTTP/1.1\r\n");
-    encode::field(out, "Host", sub.host.as_bytes());
+pub fn write_subrequest(out: &mut impl HeadSink, head: &RequestHead<'_>, sub: &Subrequest<'_>) {
+    out.start_request("GET", sub.target, None);
+    out.add("Host", sub.host.as_bytes());
     let named = named_by_connection(head.fields);
     for (place, field) in head.fields.iter().enumerate() {
         let passes = match Role::of(field.name) {
@@ -61,18 +62,14 @@ pub fn write_subrequest(out: &mut Vec<u8>, head: &RequestHead<'_>, sub: &Subrequ
             Role::HopByHop => field.name.eq_ignore_ascii_case("proxy-authorization"),
             _ => false,
         };
-        if passes && !sub.reserved.iter().any(|reserved| is_alias(field.name, reserved)) {
+        let is_withheld = sub.reserved.iter().any(|reserved| is_alias(field.name, reserved))
+            || sub.is_unconditional && is_condition(field.name);
+        if passes && !is_withheld {
             write_field(out, field, sub.hidden_cookies);
         }
     }
-    encode::field(out, "X-Forwarded-Method", head.method.as_bytes());
-    out.extend_from_slice(b"X-Forwarded-Uri: ");
-    out.extend_from_slice(sub.path.as_bytes());
-    if let Some(query) = head.query {
-        out.push(b'?');
-        out.extend_from_slice(query.as_bytes());
-    }
-    out.extend_from_slice(b"\r\n");
+    out.add("X-Forwarded-Method", head.method.as_bytes());
+    out.add_with("X-Forwarded-Uri", |out| encode::target(out, sub.path, head.query));
     // Auth services read the leftmost address, which a client could have written.
     let hops = sub.origin.verified_hops(head.fields).join(", ");
     let verified = [Field { name: "X-Forwarded-For", value: hops.as_bytes() }];
@@ -80,27 +77,27 @@ pub fn write_subrequest(out: &mut Vec<u8>, head: &RequestHead<'_>, sub: &Subrequ
         origin: &sub.origin.as_routed(head),
         path: sub.path,
         query: head.query,
+        default_host: "",
         request_id: sub.request_id,
         keep_alive: true,
         disclosure: TOLD,
         hidden_cookies: None,
         edits: Edits::NONE,
         values: &|_, _| {},
+        added_fields: HeaderList::EMPTY,
     };
     write_disclosure(out, &RequestHead { fields: &verified, ..*head }, &hop, false);
-    out.extend_from_slice(b"\r\n");
+    out.end_head();
 }
 
-/// The subrequest without its conditional and range headers, or `None` if it has none. An auth
-/// service that applies them to its own response replies with 304, 412 or 416 instead of a decision.
-pub fn without_conditions(subrequest: &[u8]) -> Option<Vec<u8>> {
-    let is_condition = |line: &[u8]| {
-        let name = line.split(|byte| *byte == b':').next().unwrap_or_default();
-        std::str::from_utf8(name).is_ok_and(|name| begins(name, "if-") || same(name, "range"))
-    };
-    let lines = subrequest.split_inclusive(|byte| *byte == b'\n');
-    let rest: Vec<u8> = lines.filter(|line| !is_condition(line)).flatten().copied().collect();
-    (rest.len() < subrequest.len()).then_some(rest)
+/// Whether the request has conditional or range headers. An auth service that applies them to its
+/// own response replies with 304, 412 or 416 instead of a decision.
+pub fn has_conditions(head: &RequestHead<'_>) -> bool {
+    head.fields.iter().any(|field| is_condition(field.name))
+}
+
+fn is_condition(name: &str) -> bool {
+    begins(name, "if-") || same(name, "range")
 }
 
 /// Whether a header could make the auth service evaluate another request. Some prefer
@@ -114,16 +111,9 @@ fn is_one_of(name: &str, names: &[String]) -> bool {
 }
 
 /// Writes those of `fields` that have one of these names.
-pub fn copy_fields(out: &mut Vec<u8>, fields: &[Field<'_>], names: &[String]) {
+pub fn copy_fields(out: &mut impl FieldSink, fields: &[Field<'_>], names: &[String]) {
     for field in fields.iter().filter(|field| is_one_of(field.name, names)) {
-        encode::field(out, field.name, field.value);
-    }
-}
-
-/// Adds `fields`, whole lines, to the head that `message` begins with.
-pub fn add_fields(message: &mut Vec<u8>, fields: &[u8]) {
-    if let Some(end) = message.windows(4).position(|end| end == b"\r\n\r\n") {
-        message.splice(end + 2..end + 2, fields.iter().copied());
+        out.add(field.name, field.value);
     }
 }
 
@@ -151,6 +141,7 @@ mod tests {
             request_id: "7",
             reserved: &["Remote-User".to_owned()],
             hidden_cookies: Some(&|name| name == b"tg-1"),
+            is_unconditional: false,
         };
         write_subrequest(&mut out, &head, &sub);
         String::from_utf8(out).unwrap()
@@ -189,14 +180,11 @@ mod tests {
     }
 
     #[test]
-    fn fields_of_the_answer_are_added_to_the_head_and_not_to_the_body() {
+    fn only_the_listed_headers_of_the_response_are_copied() {
         let name = |name| Field { name, value: b"alice" };
         let fields = [name("Remote-User"), name("Server"), name("remote_groups")];
         let mut copied = Vec::new();
         copy_fields(&mut copied, &fields, &["remote-user".into(), "Remote-Groups".into()]);
-        let mut message = b"GET / HTTP/1.1\r\nHost: a\r\n\r\nx\r\n\r\n".to_vec();
-        add_fields(&mut message, &copied);
-        let expected = "GET / HTTP/1.1\r\nHost: a\r\nRemote-User: alice\r\nremote_groups: alice\r\n\r\nx\r\n\r\n";
-        assert_eq!(String::from_utf8(message).unwrap(), expected);
+        assert_eq!(copied, b"Remote-User: alice\r\nremote_groups: alice\r\n");
     }
 }

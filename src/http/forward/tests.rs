@@ -64,6 +64,8 @@ impl Case {
             keep_alive: self.keep_alive,
             disclosure: self.disclosure,
             hidden_cookies: None,
+            default_host: "",
+            added_fields: HeaderList::EMPTY,
             edits: &self.edits,
             values: &|out, place| out.extend_from_slice(format!("value {place}").as_bytes()),
         };
@@ -427,8 +429,15 @@ fn answer_edited(
     };
     let values: Values<'_> = &|out, _| out.extend_from_slice(b"edited");
     let date: &dyn Fn(&mut Vec<u8>) = &|out| out.extend_from_slice(DATE.as_bytes());
-    let hop =
-        ResponseHop { version, keep_alive, date, via: false, added_fields: b"", edits, values };
+    let hop = ResponseHop {
+        version,
+        keep_alive,
+        date,
+        via: false,
+        added_fields: HeaderList::EMPTY,
+        edits,
+        values,
+    };
     let mut out = Vec::new();
     let told = write_response(&mut out, &head, &hop);
     (lines(&out), told)

@@ -93,15 +93,6 @@ impl GrpcStatus {
         status.map(|field| Self::parse(field.value))
     }
 
-    /// The status that `trailers` have, lines that were checked.
-    pub fn in_trailers(trailers: &[u8]) -> Option<GrpcStatus> {
-        trailers.split(|byte| *byte == b'\n').find_map(|line| {
-            let at = line.iter().position(|byte| *byte == b':')?;
-            let found = line[..at].eq_ignore_ascii_case(b"grpc-status");
-            found.then(|| Self::parse(line[at + 1..].trim_ascii()))
-        })
-    }
-
     /// What a client makes of an answer with this status of HTTP that has none of gRPC: see
     /// <https://github.com/grpc/grpc/blob/master/doc/http-grpc-status-mapping.md>.
     pub const fn of_http(status: u16) -> GrpcStatus {

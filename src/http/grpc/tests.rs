@@ -95,11 +95,7 @@ fn a_status_is_found_in_the_head_or_in_the_trailers() {
     let head = [field("content-type", "application/grpc"), field("Grpc-Status", "14")];
     assert_eq!(GrpcStatus::by(&head), Some(GrpcStatus::Unavailable));
     assert_eq!(GrpcStatus::by(&head[..1]), None);
-    let found = GrpcStatus::in_trailers;
-    assert_eq!(found(b"a: 1\r\ngrpc-status: 5\r\n\r\n"), Some(GrpcStatus::NotFound));
-    assert_eq!(found(b"grpc-status:0\r\n\r\n"), Some(GrpcStatus::Ok));
-    assert_eq!(found(b"grpc-status-details-bin: 5\r\n\r\n"), None);
-    assert_eq!(found(b""), None);
+    assert_eq!(GrpcStatus::by(&[field("grpc-status-details-bin", "5")]), None);
 }
 
 /// The document's own table, and what clients' retries make of refusals.

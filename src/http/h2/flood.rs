@@ -45,6 +45,15 @@ pub struct FrameHead {
     pub reset: Option<u32>,
 }
 
+/// Why the `h2` crate rejected a request without passing it on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StreamRejection {
+    /// The headers exceed `SETTINGS_MAX_HEADER_LIST_SIZE`.
+    HeadTooLarge,
+    /// The request violates the protocol.
+    Malformed,
+}
+
 impl FrameHead {
     fn read(head: &[u8; HEAD + CODE], is_reset: bool) -> FrameHead {
         let &[high, middle, low, kind, flags, a, b, c, d, ref code @ ..] = head;
@@ -57,12 +66,11 @@ impl FrameHead {
         }
     }
 
-    /// The status and the reason of a request that this frame has ended, where the `h2` library has
-    /// answered it by itself.
-    pub fn refusal(self) -> Option<(u16, &'static str)> {
+    /// Why this frame ends a request, assuming that the `h2` crate rejected the request itself.
+    pub fn rejection(self) -> Option<StreamRejection> {
         match self.kind {
-            HEADERS if self.flags & END_STREAM != 0 => Some((431, "head_too_large")),
-            _ => (self.reset == Some(PROTOCOL_ERROR)).then_some((400, "stream_refused")),
+            HEADERS if self.flags & END_STREAM != 0 => Some(StreamRejection::HeadTooLarge),
+            _ => (self.reset == Some(PROTOCOL_ERROR)).then_some(StreamRejection::Malformed),
         }
     }
 

@@ -1,108 +1,137 @@
-//! Answers that go out by HTTP/2.
+//! Responses from HTTP/2 backends.
 
-use ::http::header::{
-    CONNECTION, CONTENT_LENGTH, SEC_WEBSOCKET_ACCEPT, TRANSFER_ENCODING, UPGRADE,
-};
-use ::http::{HeaderName, Response, StatusCode};
-use bytes::Bytes;
+use ::http::response::Parts;
 
-use super::super::message::Framing;
-use super::fields::for_each_line;
+use super::super::error::HeadError;
+use super::super::framing::response_framing;
+use super::super::grpc::is_grpc;
+use super::super::head::HeadLimits;
+use super::super::message::{Field, Framing, MAX_FIELDS, PROXY_FIELDS, ResponseHead, Version};
 
-/// Fields that say something of an HTTP/1.1 connection (RFC 9113, section 8.2.2).
-pub(super) const OF_CONNECTION: [HeaderName; 5] = [
-    CONNECTION,
-    TRANSFER_ENCODING,
-    UPGRADE,
-    HeaderName::from_static("keep-alive"),
-    HeaderName::from_static("proxy-connection"),
-];
-
-/// An answer's head as frames have it.
-#[derive(Debug)]
-pub struct Answer {
-    /// Its status and its fields.
-    pub head: Response<()>,
-    /// How its body follows in the text.
-    pub body: Framing,
-    /// Bytes of text that the head took.
-    pub length: usize,
+/// What a response head does not say about itself.
+#[derive(Clone, Copy, Debug)]
+pub struct StreamState<'a> {
+    /// The head ended the stream.
+    pub has_ended: bool,
+    /// The request's method was HEAD.
+    pub is_head: bool,
+    /// The `Sec-WebSocket-Accept` that the client expects, if the request was an extended CONNECT.
+    pub websocket_accept: Option<&'a str>,
 }
 
-/// Reads the head that `text`, written by [`write_response`](super::super::forward::write_response)
-/// or as an answer of our own, begins with. `to_head`: it answers a HEAD. `None`: that is no head.
-pub fn read(text: &[u8], to_head: bool) -> Option<Answer> {
-    let length = text.windows(4).position(|end| end == b"\r\n\r\n")? + 4;
-    let text = Bytes::copy_from_slice(&text[..length]);
-    let status = StatusCode::from_bytes(text.get(9..12)?).ok()?;
-    // Only a CONNECT can have asked for it, to which it is a success as any other (RFC 8441).
-    let switches = status == StatusCode::SWITCHING_PROTOCOLS;
-    let status = if switches { StatusCode::OK } else { status };
-    let first = text.iter().position(|byte| *byte == b'\n')? + 1;
-    let mut head = Response::new(());
-    *head.status_mut() = status;
-    let fields = head.headers_mut();
-    fields.reserve(16);
-    let mut body = Framing::UntilClose;
-    for_each_line(&text.slice(first..), |name, value| {
-        if name == CONTENT_LENGTH {
-            let length = value.to_str().ok().and_then(|length| length.parse().ok()).unwrap_or(0);
-            body = if length == 0 { Framing::None } else { Framing::Length(length) };
-        } else if OF_CONNECTION.contains(&name) {
-            if name == TRANSFER_ENCODING {
-                body = Framing::Chunked;
-            }
-            return;
-        }
-        if !(switches && name == SEC_WEBSOCKET_ACCEPT) {
-            fields.append(name, value);
-        }
-    });
-    if to_head || status.is_informational() || matches!(status.as_u16(), 204 | 304) {
-        body = Framing::None;
-    } else if switches {
-        body = Framing::UntilClose;
-    } else if body == Framing::None && head.headers().contains_key("grpc-status") {
-        // Trailers alone: clients of gRPC take all other fields for metadata of the call.
-        head.headers_mut().remove(CONTENT_LENGTH);
+/// Validates the head of a response, as [`parse_response`](super::super::response::parse_response)
+/// does for HTTP/1. `fields` must be empty. An accepted extended CONNECT becomes the 101 response
+/// that an HTTP/1.1 backend would have sent.
+///
+/// # Errors
+/// The head exceeds `limits`, or its `content-length` is invalid.
+pub fn read<'b>(
+    parts: &'b Parts,
+    stream: StreamState<'b>,
+    fields: &'b mut Vec<Field<'b>>,
+    limits: &HeadLimits,
+) -> Result<ResponseHead<'b>, HeadError> {
+    let mut status = parts.status;
+    fields.extend(super::fields(&parts.headers));
+    if let Some(accept) = stream.websocket_accept.filter(|_| status.is_success()) {
+        status = ::http::StatusCode::SWITCHING_PROTOCOLS;
+        fields.retain(|field| !matches!(field.name, "content-length" | "sec-websocket-accept"));
+        fields.push(Field { name: "sec-websocket-accept", value: accept.as_bytes() });
+        fields.push(Field { name: "upgrade", value: b"websocket" });
     }
-    Some(Answer { head, body, length })
+    let method = if stream.is_head { "HEAD" } else { "GET" };
+    let body = match response_framing(Version::Http2, fields, status.as_u16(), method)?.0 {
+        Framing::UntilClose if stream.has_ended => {
+            fields.push(Field { name: "content-length", value: b"0" });
+            Framing::None
+        }
+        Framing::UntilClose => Framing::Chunked,
+        // HTTP/1.1 cannot carry both a length and trailers.
+        _ if !stream.has_ended
+            && may_have_body(status.as_u16(), stream.is_head)
+            && announces_trailers(fields) =>
+        {
+            fields.retain(|field| field.name != "content-length");
+            Framing::Chunked
+        }
+        body => body,
+    };
+    let fields: &[Field<'_>] = fields;
+    if fields.len() > MAX_FIELDS + PROXY_FIELDS {
+        return Err(HeadError::TooManyFields);
+    }
+    let length = fields.iter().map(|field| field.name.len() + field.value.len() + 4).sum();
+    if length > limits.most() {
+        return Err(HeadError::HeadTooLarge);
+    }
+    limits.check(length, fields)?;
+    Ok(ResponseHead {
+        status: status.as_u16(),
+        reason: status.canonical_reason().unwrap_or_default(),
+        version: Version::Http2,
+        fields,
+        body,
+        keep_alive: true,
+        rest: u8::MAX,
+        length,
+    })
+}
+
+/// Whether a response with this status can have a body (RFC 9110, section 6.4.1).
+pub fn may_have_body(status: u16, is_head: bool) -> bool {
+    !is_head && !matches!(status, 100..=199 | 204 | 304)
+}
+
+fn announces_trailers(fields: &[Field<'_>]) -> bool {
+    fields.iter().any(|Field { name, value }| match *name {
+        "content-type" => is_grpc(value),
+        name => name == "trailer",
+    })
 }
 
 #[cfg(test)]
 mod tests {
+    use ::http::Response;
+
     use super::*;
 
-    fn answer(text: &str) -> Answer {
-        read(text.as_bytes(), false).unwrap()
+    fn parts(status: u16, fields: &[(&str, &str)]) -> Parts {
+        let mut response = Response::builder().status(status);
+        for (name, value) in fields {
+            response = response.header(*name, *value);
+        }
+        response.body(()).unwrap().into_parts().0
+    }
+
+    fn framing(status: u16, fields: &[(&str, &str)], has_ended: bool, method: &str) -> Framing {
+        let stream = StreamState { has_ended, is_head: method == "HEAD", websocket_accept: None };
+        read(&parts(status, fields), stream, &mut Vec::new(), &HeadLimits::default()).unwrap().body
     }
 
     #[test]
-    fn framing_is_read_and_what_the_connection_says_is_dropped() {
-        let text =
-            "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nConnection: close\r\nA: b\r\n\r\n";
-        let chunked = answer(&[text, "3\r\nabc\r\n"].concat());
-        assert_eq!((chunked.body, chunked.length), (Framing::Chunked, text.len()));
-        assert_eq!(format!("{:?}", chunked.head.headers()), r#"{"a": "b"}"#);
-        let sized = answer("HTTP/1.1 404 \r\nContent-Length: 5\r\n\r\n");
-        assert_eq!((sized.body, sized.head.status().as_u16()), (Framing::Length(5), 404));
-        assert_eq!(sized.head.headers()["content-length"], "5");
-        assert_eq!(answer("HTTP/1.1 200 OK\r\n\r\n").body, Framing::UntilClose);
-        let refused = answer("HTTP/1.1 200 OK\r\ngrpc-status: 5\r\nContent-Length: 0\r\n\r\n");
-        assert_eq!((refused.body, refused.head.headers().len()), (Framing::None, 1));
-        for status in ["204", "304", "103"] {
-            assert_eq!(answer(&format!("HTTP/1.1 {status} x\r\n\r\n")).body, Framing::None);
+    fn framing_follows_the_headers_and_the_stream() {
+        let five = ("content-length", "5");
+        assert_eq!(framing(200, &[], false, "GET"), Framing::Chunked);
+        assert_eq!(framing(200, &[five], false, "GET"), Framing::Length(5));
+        assert_eq!(framing(200, &[five, ("trailer", "x")], false, "GET"), Framing::Chunked);
+        let grpc = ("content-type", "application/grpc+proto");
+        assert_eq!(framing(200, &[five, grpc], false, "POST"), Framing::Chunked);
+        assert_eq!(framing(200, &[grpc, ("grpc-status", "12")], true, "POST"), Framing::None);
+        assert_eq!(framing(299, &[], true, "GET"), Framing::None);
+        for status in [103, 204, 304] {
+            assert_eq!(framing(status, &[], true, "GET"), Framing::None);
         }
-        let switched = "HTTP/1.1 101 x\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
-                        Sec-WebSocket-Accept: a\r\nSec-WebSocket-Protocol: b\r\n\r\n";
-        let switched = answer(switched);
-        assert_eq!((switched.head.status().as_u16(), switched.body), (200, Framing::UntilClose));
-        assert_eq!(format!("{:?}", switched.head.headers()), r#"{"sec-websocket-protocol": "b"}"#);
-        let to_head = read(b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\n", true).unwrap();
-        assert_eq!(
-            (to_head.body, &to_head.head.headers()["content-length"]),
-            (Framing::None, &"5".parse().unwrap())
-        );
-        assert!(read(b"HTTP/1.1 200 OK\r\nA: b\r\n", false).is_none());
+        assert_eq!(framing(200, &[five], true, "HEAD"), Framing::None);
+        assert_eq!(framing(200, &[], true, "HEAD"), Framing::None);
+    }
+
+    #[test]
+    fn an_accepted_extended_connect_switches_protocols() {
+        let stream = StreamState { has_ended: false, is_head: false, websocket_accept: Some("a") };
+        let (parts, mut fields) = (parts(200, &[("sec-websocket-accept", "b")]), Vec::new());
+        let head = read(&parts, stream, &mut fields, &HeadLimits::default()).unwrap();
+        let fields: Vec<_> = head.fields.iter().map(|field| (field.name, field.value)).collect();
+        assert_eq!((head.status, head.body), (101, Framing::None));
+        assert_eq!(fields, [("sec-websocket-accept", &b"a"[..]), ("upgrade", b"websocket")]);
     }
 }

@@ -1,42 +1,33 @@
-//! Refusals of calls of gRPC: the status stands in the head, and there is no body.
+//! Error responses for gRPC clients: a Trailers-Only response, which has the status in its headers
+//! and no body.
 
-use super::super::encode;
-use super::super::forward::{write_connection, write_status};
 use super::super::grpc::{GrpcStatus, write_message};
-use super::{LocalHop, LocalResponse, own_field, write_limits};
+use super::super::sink::HeadSink;
+use super::{LocalHop, LocalResponse, add_default};
 
 impl LocalResponse<'_> {
-    /// Writes what a client of gRPC takes for the end of its call, with `reason` as its message.
-    pub(super) fn write_to_grpc(
+    /// Starts a response that ends the call with `status`, and `reason` as its message.
+    pub(super) fn write_grpc_error(
         &self,
-        out: &mut Vec<u8>,
+        out: &mut impl HeadSink,
         hop: &LocalHop<'_>,
-        (status, reason): (GrpcStatus, &str),
+        status: GrpcStatus,
+        reason: &str,
     ) {
-        let own = |out: &mut Vec<u8>, name, value: &[u8]| own_field(out, hop, name, value);
-        write_status(out, 200, "OK");
-        own(out, "Server", b"tidegate");
-        own(out, "Date", hop.date.as_bytes());
-        encode::field(out, "Content-Type", b"application/grpc");
-        out.extend_from_slice(b"Content-Length: 0\r\ngrpc-status: ");
-        encode::number(out, status.number().into());
-        out.extend_from_slice(b"\r\ngrpc-message: ");
-        write_message(out, reason);
-        out.extend_from_slice(b"\r\n");
-        if let Some(seconds) = self.wait() {
-            own(out, "Retry-After", seconds.to_string().as_bytes());
-            // Of gRPC's own retries (gRFC A6), where the client has them.
-            out.extend_from_slice(b"grpc-retry-pushback-ms: ");
-            encode::number(out, seconds.saturating_mul(1000));
-            out.extend_from_slice(b"\r\n");
+        out.start_response(200, "OK");
+        add_default(out, hop, "Server", b"tidegate");
+        add_default(out, hop, "Date", hop.date.as_bytes());
+        out.add("Content-Type", b"application/grpc");
+        out.add("Content-Length", b"0");
+        out.add_number("grpc-status", status.number().into());
+        out.add_with("grpc-message", |out| write_message(out, reason));
+        if let Some(seconds) = self.wait(hop.limits) {
+            add_default(out, hop, "Retry-After", seconds.to_string().as_bytes());
+            // This controls the client's own retries (gRFC A6).
+            out.add_number("grpc-retry-pushback-ms", seconds.saturating_mul(1000));
         } else if matches!(self.status, 413 | 414 | 431) {
-            // As large, it would be refused again.
-            out.extend_from_slice(b"grpc-retry-pushback-ms: -1\r\n");
+            // A retry would be just as large.
+            out.add("grpc-retry-pushback-ms", b"-1");
         }
-        write_limits(out, self.limits);
-        own(out, "X-Request-Id", hop.request_id.as_bytes());
-        write_connection(out, hop.version, hop.keep_alive);
-        hop.edits.write(out, hop.values);
-        out.extend_from_slice(b"\r\n");
     }
 }

@@ -12,15 +12,18 @@ fn hop() -> LocalHop<'static> {
         date: DATE,
         grpc: None,
         page: None,
+        limits: &[],
         edits: Edits::NONE,
         values: &|out, _| out.extend_from_slice(b"edited"),
+        added_fields: HeaderList::EMPTY,
     }
 }
 
 /// The head's lines and the body, whose length the head must have told.
 fn written(answer: &LocalResponse<'_>, hop: &LocalHop<'_>) -> (Vec<String>, String) {
     let mut out = Vec::new();
-    answer.write(&mut out, hop);
+    let body = answer.write(&mut out, hop);
+    out.extend_from_slice(&body);
     let text = String::from_utf8(out).unwrap();
     let (head, body) = text.split_once("\r\n\r\n").unwrap();
     let lines: Vec<_> = head.split("\r\n").map(str::to_owned).collect();
@@ -101,16 +104,17 @@ fn a_429_tells_of_its_limits_and_when_to_come_back() {
     let limit = RateLimit { name: "we\"b", quota: 100, window: 60, remaining: 0, reset: 7 };
     let other = RateLimit { name: "day", quota: u64::MAX, window: 0, remaining: 9, reset: 999 };
     let limits = [limit, other];
-    let answer = LocalResponse::error(429, "rate_limited").limits(&limits).retry_after(3);
+    let answer = LocalResponse::error(429, "rate_limited").retry_after(3);
+    let limited = LocalHop { limits: &limits, ..hop() };
     let policy = r#""we\"b";q=100;w=60, "day";q=999999999999999;w=1"#;
-    assert_eq!(field(&answer, &hop(), "RateLimit-Policy").as_deref(), Some(policy));
+    assert_eq!(field(&answer, &limited, "RateLimit-Policy").as_deref(), Some(policy));
     let state = r#""we\"b";r=0;t=7;a=0;w=7, "day";r=9;t=999;a=9;w=999"#;
-    assert_eq!(field(&answer, &hop(), "RateLimit").as_deref(), Some(state));
+    assert_eq!(field(&answer, &limited, "RateLimit").as_deref(), Some(state));
     // A bucket gives its next token long before it is full.
-    assert_eq!(field(&answer, &hop(), "Retry-After").as_deref(), Some("3"));
+    assert_eq!(field(&answer, &limited, "Retry-After").as_deref(), Some("3"));
     // A limit with something left holds nobody back.
-    let answer = LocalResponse::error(429, "rate_limited").limits(&limits);
-    assert_eq!(field(&answer, &hop(), "Retry-After").as_deref(), Some("7"));
+    let answer = LocalResponse::error(429, "rate_limited");
+    assert_eq!(field(&answer, &limited, "Retry-After").as_deref(), Some("7"));
     let answer = LocalResponse::error(503, "full").retry_after(0);
     assert_eq!(field(&answer, &hop(), "Retry-After").as_deref(), Some("1"));
     assert_eq!(field(&answer, &hop(), "RateLimit"), None);
@@ -175,13 +179,10 @@ fn edits_leave_what_an_answer_of_ours_needs() {
             (LocalResponse::redirect(308, b"/b"), "Location", "/b"),
             (LocalResponse::error(503, "full").retry_after(3), "Retry-After", "3"),
             (LocalResponse::error(404, "no_route"), "Content-Type", "text/plain; charset=utf-8"),
-            (
-                LocalResponse::error(429, "a").limits(&limits),
-                "RateLimit",
-                "\"web\";r=0;t=1;a=0;w=1",
-            ),
+            (LocalResponse::error(429, "a"), "RateLimit", "\"web\";r=0;t=1;a=0;w=1"),
         ] {
-            let (lines, _) = written(&answer, &hop);
+            let limits = if name == "RateLimit" { &limits[..] } else { &[] };
+            let (lines, _) = written(&answer, &LocalHop { limits, ..hop });
             let of = |name: &str| {
                 let start = format!("{name}: ");
                 lines.iter().filter_map(|line| line.strip_prefix(&start)).collect::<Vec<_>>()

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::base::time;
-use crate::http::h2::flood::{Allowance, Answer, FrameHeads};
+use crate::http::h2::flood::{Allowance, Answer, FrameHeads, StreamRejection};
 use crate::net::MaybeTlsStream;
 use crate::net::relay::transport::RelayIo;
 use crate::net::tls::Session;
@@ -74,8 +74,8 @@ struct State {
     written: FrameHeads,
     allowance: Allowance,
     seen: Seen,
-    /// See [`Link::take_refusals`].
-    refusals: Vec<(u32, (u16, &'static str))>,
+    /// See [`Link::take_rejections`].
+    rejections: Vec<(u32, StreamRejection)>,
     /// How often all that was handed over has been written.
     turn: u64,
     streams: usize,
@@ -99,7 +99,7 @@ impl Link {
             written: FrameHeads::of_server(),
             allowance: Allowance::new(time::now()),
             seen: Seen::default(),
-            refusals: Vec::new(),
+            rejections: Vec::new(),
             turn: 0,
             streams: 0,
             handed_over: 0,
@@ -164,8 +164,8 @@ impl Link {
 
     /// The streams that were ended here, since this was last asked, in a way in which the library refuses
     /// requests that it hands to nobody; with the status and the reason that these have.
-    pub(crate) fn take_refusals(&self) -> Vec<(u32, (u16, &'static str))> {
-        std::mem::take(&mut self.0.lock().refusals)
+    pub(crate) fn take_rejections(&self) -> Vec<(u32, StreamRejection)> {
+        std::mem::take(&mut self.0.lock().rejections)
     }
 
     /// Whether the client has taken anything since this was last asked.
@@ -270,13 +270,13 @@ impl State {
 
     fn write(&mut self, bytes: &[u8]) {
         self.outgoing.extend_from_slice(bytes);
-        let State { written, allowance, seen, refusals, .. } = self;
+        let State { written, allowance, seen, rejections, .. } = self;
         written.read(bytes, |head| {
             match head.answer() {
                 Answer::Earns(amount) => allowance.earn(amount),
                 Answer::Costs(amount) => seen.flooded |= !allowance.spend(amount, time::now),
             }
-            refusals.extend(head.refusal().map(|refusal| (head.stream, refusal)));
+            rejections.extend(head.rejection().map(|rejection| (head.stream, rejection)));
         });
     }
 }

@@ -18,7 +18,7 @@ use tokio::task::AbortHandle;
 
 use crate::net::{Keepalive, MaybeTlsStream};
 
-use super::asked::AskedStream;
+use super::client_stream::AskedStream;
 use super::frame_io::FrameIo;
 use super::liveness::{Liveness, Seen, Step};
 use super::place::{RoomObserver, Streams};

@@ -36,8 +36,6 @@ pub(crate) enum TransferError {
     Write(io::Error),
     /// The source has ended before what it had to send. Not for a relay, where any end is right.
     Truncated,
-    /// What came is not what had to come.
-    Invalid(io::Error),
 }
 
 /// Whether a write failed because its socket was reset before it had ended. The kernel tells that
@@ -98,11 +96,6 @@ impl<'a> Direction<'a> {
     pub(super) fn set_pacers(&mut self, pacers: Pacers<'a>) {
         self.pace = Pace::of(pacers).map(Box::new);
         self.charge(usize::try_from(self.moved).unwrap_or(usize::MAX));
-    }
-
-    /// Nothing that was taken waits for the other side.
-    pub(super) fn is_empty(&self) -> bool {
-        self.stash.is_none()
     }
 
     /// Records that `length` bytes are to come, so that many go in bulk from the first one.
@@ -295,24 +288,6 @@ impl<'a> Direction<'a> {
             self.stash = Some(Box::new(Stash::Bytes { bytes, passed: 0 }));
         }
         Ok(())
-    }
-
-    /// Has `tail` passed on behind all that was taken before.
-    pub(super) fn append(&mut self, tail: &[u8]) {
-        if tail.is_empty() {
-            return;
-        }
-        let waiting = match self.stash.as_deref() {
-            Some(Stash::Bytes { bytes, passed }) => &bytes[*passed..],
-            _ => &[],
-        };
-        let bytes = [waiting, tail].concat().into();
-        self.stash = Some(Box::new(Stash::Bytes { bytes, passed: 0 }));
-    }
-
-    /// Counts `bytes` that were passed on by other means.
-    pub(super) fn count(&mut self, bytes: usize) {
-        self.moved += bytes as u64;
     }
 
     /// Moves bytes through a pipe of the thread, or as [`Self::poll_copy`] when there is none. The

@@ -8,6 +8,7 @@
 //! A read may bring more than one message, and a socket may take less than one. What is left over
 //! is kept with the stream, which is rare: at rest it holds no buffer.
 
+use std::any::Any;
 use std::cell::Cell;
 use std::io;
 use std::net::SocketAddr;
@@ -171,12 +172,20 @@ impl MessageStream {
         })
     }
 
-    /// See [`SharedStream::fault`].
-    pub(crate) fn fault(&mut self) -> Option<&'static str> {
-        match &mut self.stream {
-            Carrier::Own(_) => None,
-            Carrier::Shared(stream) => stream.fault(),
-        }
+    /// The stream of a shared connection, if it has type `T`.
+    pub(crate) fn downcast_mut<T: SharedStream>(&mut self) -> Option<&mut T> {
+        let Carrier::Shared(stream) = &mut self.stream else { return None };
+        (&mut **stream as &mut dyn Any).downcast_mut()
+    }
+
+    /// Bytes that were sent but not yet written.
+    pub(crate) fn unsent_len(&self) -> usize {
+        self.unsent.len()
+    }
+
+    /// Whether the end that was read is an orderly one, rather than a reset or a truncation.
+    pub(crate) fn has_ended_cleanly(&self) -> bool {
+        RelayIo::was_whole(self, false)
     }
 
     /// Whether bytes of the next message are here already.
@@ -351,22 +360,6 @@ impl MessageStream {
         }
         let flushed = ready!(self.stream.poll_flush(cx));
         Poll::Ready(self.record(flushed.map(|()| 1)).map(|_| ()))
-    }
-
-    /// See [`SharedStream::poll_silent`].
-    pub(crate) fn poll_silent(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        match &mut self.stream {
-            Carrier::Own(_) => Poll::Ready(()),
-            Carrier::Shared(stream) => stream.poll_silent(cx),
-        }
-    }
-
-    /// See [`SharedStream::end_with`].
-    pub(crate) fn end_with(&mut self, trailers: &[u8]) -> bool {
-        match &mut self.stream {
-            Carrier::Shared(stream) if self.unsent.is_empty() => stream.end_with(trailers),
-            _ => false,
-        }
     }
 
     /// Has the end of the connection told where closing the socket would not tell it: behind TLS a

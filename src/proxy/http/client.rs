@@ -1,4 +1,4 @@
-//! A client's connection: one request after another, until one side has enough.
+//! An HTTP client connection. HTTP/1 requests are served here, one after another.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -12,35 +12,37 @@ use crate::proxy::outcome::{Outcome, Reason, Side};
 use crate::proxy::refusal::Refusal;
 use crate::proxy::session_record::SessionRecord;
 
-use super::access;
-use super::exchange::{After, Exchange, Tries};
+use super::connection_access;
+use super::disposition::Disposition;
+use super::error::{ProxyError, RequestReason};
+use super::exchange;
 use super::facts::ClientFacts;
+use super::filter::RequestContext;
 use super::h2;
-use super::own::Own;
 use super::record::RequestRecord;
-use super::reload::{LAST_REQUEST, Replacement, follow_reload, readmit, replacement};
-use super::request::{Read, Reader, Request};
+use super::reload::{LAST_REQUEST_TIMEOUT, Replacement, follow_reload, readmit, replacement};
+use super::request::{Read, Request, RequestReader};
 use super::rule::HttpRule;
 use super::timer::Timer;
 
-/// What a client begins.
+/// What a client sends next.
 enum Next {
     Request(Box<Request>),
-    /// A connection of HTTP/2.
+    /// The HTTP/2 connection preface.
     Http2,
 }
 
-/// What a client speaks.
+/// The HTTP version of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::proxy) enum ClientProtocol {
-    /// HTTP/1.1, or 1.0.
+    /// HTTP/1.1 or HTTP/1.0.
     Http1,
     Http2,
-    /// Its first bytes will tell.
+    /// The first bytes decide.
     Either,
 }
 
-/// A client that sends requests.
+/// An admitted connection of an HTTP rule.
 pub(in crate::proxy) struct HttpClient {
     pub(in crate::proxy) stream: MessageStream,
     pub(in crate::proxy) facts: ClientFacts,
@@ -48,9 +50,9 @@ pub(in crate::proxy) struct HttpClient {
 }
 
 impl HttpClient {
-    /// Serves its requests, the next one always by the rules of that moment.
+    /// Serves its requests, each under the configuration in force when it arrives.
     ///
-    /// Not an `async fn`: that would keep `self` twice as long as the connection lives.
+    /// This is not an `async fn`, which would store `self` twice.
     #[expect(clippy::manual_async_fn, reason = "memory per connection")]
     pub(in crate::proxy) fn serve(
         mut self,
@@ -66,13 +68,13 @@ impl HttpClient {
                 return Box::pin(h2::serve(self.stream, self.facts, session, http)).await;
             }
             let mut timer = Timer::new(time::now() + http.options.header_timeout);
-            let mut takes_http2 = self.protocol == ClientProtocol::Either;
+            let mut accepts_http2 = self.protocol == ClientProtocol::Either;
             loop {
-                let next = self.next_request(session, &mut http, &mut timer, takes_http2).await;
-                takes_http2 = false;
+                let next = self.next_request(session, &mut http, &mut timer, accepts_http2).await;
+                accepts_http2 = false;
                 let mut request = match next {
                     Ok(Next::Request(request)) => request,
-                    // Boxed: it is as large as all its requests.
+                    // Boxed, because HTTP/1 connections should not pay for its size.
                     Ok(Next::Http2) => {
                         let serving = h2::serve(self.stream, self.facts, session, http);
                         return Box::pin(serving).await;
@@ -86,56 +88,55 @@ impl HttpClient {
                         return Ok(outcome);
                     }
                 };
-                // Boxed: a connection at rest need not have room for it.
-                let serving = Box::pin(
-                    Exchange {
-                        client: &mut self.stream,
-                        facts: &self.facts,
-                        session,
-                        rule: &session.rule,
-                        http: &http,
-                        timer: &mut timer,
-                        record: RequestRecord::begin(session, &session.rule, &request),
-                        tries: Tries::default(),
-                        request: &mut request,
-                    }
-                    .run(),
-                );
-                let after = session.during(Activity::Waiting, serving).await;
+                // Boxed, so that an idle connection needs no room for it.
+                let serving = Box::pin(exchange::run(RequestContext {
+                    client: &mut self.stream,
+                    facts: &self.facts,
+                    session,
+                    rule: &session.rule,
+                    http: &http,
+                    timer: &mut timer,
+                    record: RequestRecord::new(session, &session.rule, &request),
+                    request: &mut request,
+                    permit: None,
+                }));
+                let disposition = session.during(Activity::Waiting, serving).await;
                 drop(request);
-                match after {
-                    // Nobody would read what its next request, which is here, is answered.
-                    After::Next(_) if self.stream.has_ahead() && self.stream.is_broken() => {
+                match disposition {
+                    // The client has pipelined a request but cannot receive its response.
+                    Disposition::KeepAlive(_)
+                        if self.stream.has_ahead() && self.stream.is_broken() =>
+                    {
                         return Ok(Outcome::new(Reason::ClientGone, Side::Client));
                     }
-                    After::Next(now) => timer.set(now + http.options.keep_alive),
-                    After::Close | After::Short(_) => {
-                        let outcome = match after {
-                            After::Short(outcome) => outcome,
+                    Disposition::KeepAlive(now) => timer.set(now + http.options.keep_alive),
+                    Disposition::Close | Disposition::CloseTruncated(_) => {
+                        let outcome = match disposition {
+                            Disposition::CloseTruncated(outcome) => outcome,
                             _ => Outcome::new(Reason::Ok, Side::Proxy),
                         };
                         let closing = Box::pin(self.close(&http, &mut timer, outcome));
                         return session.during(Activity::Closing, closing).await;
                     }
-                    After::Cut(outcome) => {
+                    Disposition::Reset(outcome) => {
                         return match self.stream.into_connection() {
                             Some((stream, _)) => Err(Refusal::reset(stream, outcome)),
                             None => Ok(outcome),
                         };
                     }
-                    After::Ended(outcome) => return Ok(outcome),
+                    Disposition::Ended(outcome) => return Ok(outcome),
                 }
             }
         }
     }
 
-    /// Waits for the next request. `Err`: there is none.
+    /// Waits for the next request. The error is the outcome of a connection that sends none.
     fn next_request(
         &mut self,
         session: &mut SessionRecord,
         http: &mut Arc<HttpRule>,
         timer: &mut Timer,
-        takes_http2: bool,
+        accepts_http2: bool,
     ) -> impl Future<Output = Result<Next, Outcome>> {
         let (stream, facts) = (&mut self.stream, &self.facts);
         let (mut seen, mut is_last, mut is_served, mut woken) = (0, false, true, false);
@@ -143,7 +144,7 @@ impl HttpClient {
             let activity = if seen == 0 { Activity::Idle } else { Activity::Reading };
             session.tell(activity, |_| ());
             loop {
-                let polled = stream.poll_head(cx, |_, bytes, _| {
+                let polled = stream.poll_head(cx, |cx, bytes, _| {
                     let snapshot = session.listener.worker.snapshot.load();
                     let address = session.listener.address;
                     is_served = follow_reload(&snapshot, address, &mut session.rule, http);
@@ -154,7 +155,7 @@ impl HttpClient {
                     let (rule, http) = next
                         .as_ref()
                         .map_or((&session.rule, &*http), |next| (&next.rule, &next.http));
-                    let reader = Reader {
+                    let reader = RequestReader {
                         connection: facts.connection,
                         client: session.client,
                         identity: facts.identity(),
@@ -162,28 +163,24 @@ impl HttpClient {
                         http,
                         worker: &session.listener.worker,
                         snapshot: &snapshot,
-                        takes_http2,
+                        accepts_http2,
                     };
                     let first = seen == 0;
-                    let (used, read) = reader.read(bytes, &mut seen);
+                    let (used, read) = reader.read_http1(cx, bytes, &mut seen);
                     (used, (first, read, next, snapshot))
                 });
                 match polled {
                     Poll::Pending => break,
                     Poll::Ready(Ok(Some((_, Read::Request(mut request), next, snapshot)))) => {
-                        if request.is_hostless()
-                            && let Some(came_to) = stream.local_address()
-                        {
-                            request.name_host(came_to);
-                        }
+                        request.set_default_host(|| stream.local_address());
                         if !is_served {
                             request.is_last = true;
                             match readmit(next, stream.tls_session()) {
                                 Ok(next) => switch_rule(session, http, next),
-                                Err(revoked) => request.own = Some(revoked.response()),
+                                Err(revoked) => request.rejection = Some(revoked.error()),
                             }
                         }
-                        access::enforce(&mut request, facts, &session.rule, &snapshot);
+                        connection_access::enforce(&mut request, facts, &session.rule, &snapshot);
                         return Poll::Ready(Ok(Next::Request(request)));
                     }
                     Poll::Ready(Ok(Some((_, Read::Http2, ..)))) => {
@@ -205,7 +202,7 @@ impl HttpClient {
                     }
                 }
             }
-            // Woken without a byte: its rule may be gone.
+            // A wakeup without data may mean that the rule was removed.
             if std::mem::replace(&mut woken, true) && seen == 0 && !is_last {
                 let (snapshot, address) =
                     (session.listener.worker.snapshot.load(), session.listener.address);
@@ -213,29 +210,29 @@ impl HttpClient {
             }
             let is_over = !is_served || session.listener.worker.is_draining();
             if seen == 0 && !is_last && is_over {
-                // Its next request may be on the way, or in the socket and not reported yet. Were the
-                // connection closed now, that one would be lost, and nobody may repeat a POST.
+                // The next request may already be in transit. Closing now would lose it, and a
+                // client cannot safely repeat a POST.
                 is_last = true;
-                timer.set(time::now() + LAST_REQUEST);
+                timer.set(time::now() + LAST_REQUEST_TIMEOUT);
             }
             timer.poll(cx).map(|()| match seen {
                 0 => Err(Outcome::new(Reason::Ok, Side::Proxy)),
                 _ => {
-                    let own = Own::refuse(408, "header_timeout");
-                    let (client, scheme) = (session.client, facts.connection.scheme);
-                    let worker = &session.listener.worker;
-                    let head = read_partial(stream.ahead());
-                    let mut request = Request::refused(own, &head, client, scheme, worker);
-                    // With its first byte.
-                    request.began -= http.options.header_timeout;
-                    Ok(Next::Request(Box::new(request)))
+                    let error = ProxyError::client(408, RequestReason::HeaderTimeout);
+                    let (head, peer) =
+                        (read_partial(stream.ahead()), (session.client, facts.connection));
+                    let mut request =
+                        Request::malformed(error, &head, peer, &session.listener.worker);
+                    // The request started with its first byte.
+                    request.started -= http.options.header_timeout;
+                    Ok(Next::Request(request))
                 }
             })
         })
     }
 
-    /// Sends what is left to send. The client may still be sending what nobody will read, so its
-    /// connection is not closed at once.
+    /// Flushes the last response. The client may still be sending, so the caller closes the
+    /// connection with a lingering close.
     async fn close(
         mut self,
         http: &HttpRule,
@@ -243,16 +240,16 @@ impl HttpClient {
         outcome: Outcome,
     ) -> Result<Outcome, Refusal> {
         timer.set(time::now() + http.options.header_timeout);
-        let rest = Rest(&mut self.stream);
-        poll_fn(|cx| match rest.0.poll_flush(cx) {
+        let guard = ResetIfUnsent(&mut self.stream);
+        poll_fn(|cx| match guard.0.poll_flush(cx) {
             Poll::Ready(_) => Poll::Ready(()),
             Poll::Pending => timer.poll(cx),
         })
         .await;
-        let whole = rest.0.has_sent_all();
-        drop(rest);
+        let is_flushed = guard.0.has_sent_all();
+        drop(guard);
         match self.stream.into_connection() {
-            Some((stream, _)) if whole => Err(Refusal::answered(stream, outcome)),
+            Some((stream, _)) if is_flushed => Err(Refusal::answered(stream, outcome)),
             Some((stream, _)) => Err(Refusal::reset(stream, outcome)),
             None => Ok(outcome),
         }
@@ -270,10 +267,10 @@ fn switch_rule(session: &mut SessionRecord, http: &mut Arc<HttpRule>, next: Repl
     (session.rule, *http) = (next.rule, next.http);
 }
 
-/// The rest of the last answer. Where it cannot be sent any more, the client is to know that.
-struct Rest<'a>(&'a mut MessageStream);
+/// Resets the connection on drop if the last response was not sent completely.
+struct ResetIfUnsent<'a>(&'a mut MessageStream);
 
-impl Drop for Rest<'_> {
+impl Drop for ResetIfUnsent<'_> {
     fn drop(&mut self) {
         if !self.0.has_sent_all() {
             self.0.reset_on_close();
@@ -291,10 +288,10 @@ mod tests {
         size_of::<F>()
     }
 
-    /// With the connection's own future, 1024 bytes, and 256 for each of two sockets this makes two
-    /// kilobytes.
+    /// With 1024 bytes for the connection's own future and 256 for each of two sockets, the total is
+    /// 2 KiB.
     #[test]
-    fn a_connection_at_rest_is_small() {
+    fn an_idle_connection_is_small() {
         let size = future_size(HttpClient::serve) + size_of::<Sleep>();
         println!(
             "serve {size}, client {}, stream {}, facts {}",

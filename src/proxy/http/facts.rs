@@ -1,4 +1,4 @@
-//! What is known of a client before its first request, and holds for all of them.
+//! The properties of a client connection that apply to all of its requests.
 
 use std::net::IpAddr;
 
@@ -8,7 +8,7 @@ use crate::net::HeaderVersion;
 use crate::traffic::Permit;
 use crate::upstream::PrivateConnections;
 
-/// What is known of a client before its first request.
+/// What is known about a client before its first request.
 pub(in crate::proxy) struct ClientFacts {
     pub(in crate::proxy) connection: Connection,
     pub(in crate::proxy) identity: Option<Box<Identity>>,

@@ -1,9 +1,8 @@
-//! A client's connection of HTTP/2: its requests side by side, each on a stream that looks to its
-//! [`Exchange`](super::exchange::Exchange) like a connection of HTTP/1.1.
+//! An HTTP/2 client connection. Its requests run concurrently, each as a future of its own.
 //!
 //! ```text
-//!   Link ◀──▶ h2::server::Connection ── HEADERS ──▶ request::take ──▶ one future per request
-//!     └── too many frames that bring nothing ──▶ GOAWAY ◀── idle, drain, a reload without the rule
+//!   Link ◀──▶ h2::server::Connection ── HEADERS ──▶ stream::accept ──▶ Scheduler
+//!     └── frame flood ──▶ GOAWAY ◀── idle timeout, drain, or a reload that removes the rule
 //! ```
 
 use std::future::poll_fn;
@@ -27,36 +26,35 @@ use crate::proxy::rule::Rule;
 use crate::proxy::session_record::SessionRecord;
 
 use super::facts::ClientFacts;
-use super::reload::{LAST_REQUEST, Revoked, follow_reload, readmit, replacement};
+use super::reload::{LAST_REQUEST_TIMEOUT, Revoked, follow_reload, readmit, replacement};
 use super::rule::HttpRule;
 use super::timer::Timer;
-use request::Ended;
-use requests::Requests;
+use scheduler::Scheduler;
+use stream::StreamEnd;
 
-mod request;
-mod requests;
+mod scheduler;
+mod stream;
 
-/// Bytes of a body that may be under way before a backend has taken any: 40 Mbit/s over 100 ms.
+/// The initial window of a stream. It allows 40 Mbit/s at a round-trip time of 100 ms.
 const STREAM_WINDOW: u32 = 512 * 1024;
-/// The same once a client has sent a long one: 80 Mbit/s.
-const LONG_WINDOW: u32 = 2 * STREAM_WINDOW;
-/// The same of all bodies: sixteen that no backend takes do not hold up the next one.
+/// The window of a stream after the client has sent a large body. It allows 80 Mbit/s.
+const LARGE_STREAM_WINDOW: u32 = 2 * STREAM_WINDOW;
+/// Up to 16 stalled uploads do not block the other streams.
 const CONNECTION_WINDOW: u32 = 16 * STREAM_WINDOW;
-/// What the library may spend on small frames that no backend has taken: a window of short messages.
-const SMALL_FRAMES: usize = 16 * 1024 * 1024;
-/// Requests that were given up before they were looked at. All that a client has sent is read first,
-/// and this must not be less than the allowance lets it send.
-const MOST_RESET: usize = 1000;
-/// Bytes of an answer that wait for the connection to take them.
+/// Memory that the `h2` crate may use for small unread DATA frames: a window of short messages.
+const DATA_FRAME_BUDGET: usize = 16 * 1024 * 1024;
+/// Maximum number of streams that were reset before they were accepted. All received frames are
+/// read first, so this must be at least what the flood allowance lets a client send.
+const MAX_PENDING_RESETS: usize = 1000;
+/// Bytes of a response that may wait for the connection.
 const SEND_BUFFER: usize = 64 * 1024;
-/// Timers that requests leave to the next ones: it costs less to move one than to set one.
+/// Timers kept for later requests, because moving a timer is cheaper than creating one.
 const SPARE_TIMERS: usize = 8;
-/// What a request that is given up at once takes out of the connection's allowance, and what one that
-/// was answered gives back.
-const GIVEN_UP: u32 = 2;
+/// What a rapid reset costs from the flood allowance, and what a served request earns.
+const RAPID_RESET_COST: u32 = 2;
 
-/// A connection, and the rule that its next request goes by.
-struct Served<'c> {
+/// A connection, and the rule for its next request.
+struct Http2Client<'c> {
     session: &'c SessionRecord,
     facts: &'c ClientFacts,
     rule: Arc<Rule>,
@@ -67,18 +65,17 @@ struct Served<'c> {
     revoked: Option<Revoked>,
 }
 
-/// How far a connection has come.
+/// The phase of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     Serving,
-    /// The client was told to make no more requests here.
-    Ending,
-    /// It was told why it is cut off.
-    Refused,
+    /// A graceful GOAWAY was sent.
+    Draining,
+    /// A GOAWAY with ENHANCE_YOUR_CALM was sent.
+    Flooded,
 }
 
-/// Serves the requests of a client that speaks HTTP/2, each by the rules of the moment in which it
-/// came.
+/// Serves the requests of an HTTP/2 client, each under the configuration in force when it arrives.
 pub(super) async fn serve(
     stream: MessageStream,
     facts: ClientFacts,
@@ -91,19 +88,19 @@ pub(super) async fn serve(
     let _counted = session.rule.stats.shard(session.listener.worker.index).speaks_http2();
     let link = Link::new(stream, ahead);
     let mut timer = Timer::new(time::now() + http.options.header_timeout);
-    // Boxed, and so is what it returns: a connection at rest need not have room for both.
-    let greeting = Box::pin(greet(&link, &http.options, &mut timer));
-    let outcome = match session.during(Activity::Handshake, greeting).await {
+    // The future and its result are boxed, so that an idle connection has no room for both.
+    let handshaking = Box::pin(handshake(&link, &http.options, &mut timer));
+    let outcome = match session.during(Activity::Handshake, handshaking).await {
         Err(outcome) => outcome,
         Ok(connection) => {
             let rule = Arc::clone(&session.rule);
-            let served =
-                Served { session, facts: &facts, rule, http, replaced: false, revoked: None };
-            served.run(connection, &link, &mut timer).await
+            let client =
+                Http2Client { session, facts: &facts, rule, http, replaced: false, revoked: None };
+            client.run(connection, &link, &mut timer).await
         }
     };
     match link.into_stream() {
-        // It may still be sending, and must not lose what it was told last.
+        // The client may still be sending, and a reset would discard the last frames.
         Some(stream) if outcome.side == Side::Proxy || outcome.reason != Reason::Ok => {
             Err(Refusal::answered(stream, outcome))
         }
@@ -111,32 +108,32 @@ pub(super) async fn serve(
     }
 }
 
-/// Exchanges the first frames.
-async fn greet(
+/// Reads the connection preface and sends the settings.
+async fn handshake(
     link: &Link,
     options: &HttpOptions,
     timer: &mut Timer,
 ) -> Result<Box<Connection<LinkIo, Bytes>>, Outcome> {
-    // The library counts more for each field, and would answer by itself: its bound lies behind ours.
-    let most_header = u32::try_from(2 * options.max_header).unwrap_or(u32::MAX);
+    // The `h2` crate counts more per field and would respond itself, so its limit is above ours.
+    let max_header_list = u32::try_from(2 * options.max_header).unwrap_or(u32::MAX);
     let mut builder = Builder::new();
     builder
         .max_concurrent_streams(options.max_streams)
-        .max_pending_accept_reset_streams(MOST_RESET)
-        // These count against the allowance, which time fills up: a connection may last for days.
+        .max_pending_accept_reset_streams(MAX_PENDING_RESETS)
+        // The flood allowance limits these instead. It refills, and a connection may last for days.
         .max_local_error_reset_streams(None)
         .initial_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
-        .data_frame_budget(SMALL_FRAMES)
+        .data_frame_budget(DATA_FRAME_BUDGET)
         .max_send_buffer_size(SEND_BUFFER)
-        .max_header_list_size(most_header)
+        .max_header_list_size(max_header_list)
         .enable_connect_protocol();
-    let mut handshake = pin!(builder.handshake(link.io()));
+    let mut pending = pin!(builder.handshake(link.io()));
     poll_fn(|cx| {
-        let shaken = handshake.as_mut().poll(cx);
-        // An error shows when more is read.
+        let polled = pending.as_mut().poll(cx);
+        // A write error shows again on the next read.
         let _ = link.poll_flush(cx);
-        match shaken {
+        match polled {
             Poll::Ready(Ok(connection)) => Poll::Ready(Ok(Box::new(connection))),
             Poll::Ready(Err(error)) => Poll::Ready(Err(outcome_of(&error))),
             Poll::Pending => {
@@ -147,24 +144,24 @@ async fn greet(
     .await
 }
 
-impl Served<'_> {
+impl Http2Client<'_> {
     async fn run(
         mut self,
         mut connection: Box<Connection<LinkIo, Bytes>>,
         link: &Link,
         timer: &mut Timer,
     ) -> Outcome {
-        let (mut requests, mut timers) = (Requests::new(), Vec::new());
+        let (mut requests, mut timers) = (Scheduler::new(), Vec::new());
         let mut allowance = Allowance::new(time::now());
-        let (mut phase, mut resting, mut widened) = (Phase::Serving, true, false);
+        let (mut phase, mut is_idle, mut widened) = (Phase::Serving, true, false);
         let first = self.http.options.header_timeout.max(self.http.options.keep_alive);
-        // A new one: the old one, moved on, would wake every connection at rest once more.
+        // A new timer, because moving the old one would wake every idle connection once more.
         *timer = Timer::new(time::now() + first);
         let waker = requests.waker();
         let registry = &self.session.listener.worker.registry;
         let mut calls = registry.calls();
         let mut last_request = None;
-        // Streams of requests: the greatest of earlier turns, and those of this one.
+        // The highest stream ID accepted in earlier turns, and the IDs accepted in this turn.
         let (mut last_taken, mut taken) = (0, Vec::new());
         let outcome = poll_fn(|cx| {
             requests.begin_turn();
@@ -172,31 +169,33 @@ impl Served<'_> {
                 requests.wake_all();
             }
             if self.session.is_asked() {
-                // All in this turn, for each tells of its backend.
+                // All requests run in this turn, because each reports its backend.
                 requests.wake_all();
-                requests.begin_whole_turn();
+                requests.begin_full_turn();
                 let idle = requests.is_empty();
                 let activity = if idle { Activity::Idle } else { Activity::Waiting };
-                self.session.tell(activity, |told| {
-                    (told.protocol, told.requests) = (Protocol::Http2, Some(requests.len()));
+                self.session.tell(activity, |live| {
+                    (live.protocol, live.requests) = (Protocol::Http2, Some(requests.len()));
                 });
             }
             let mut flooded = false;
-            let mut came = Vec::new();
+            let mut new_streams = Vec::new();
             loop {
                 while let Poll::Ready(Some((ended, timer))) = requests.poll_next(cx) {
                     if timers.len() < SPARE_TIMERS {
                         timers.push(timer);
                     }
                     match ended {
-                        Ended::Answered => allowance.earn(GIVEN_UP),
-                        Ended::GivenUp => flooded |= !allowance.spend(GIVEN_UP, time::now),
+                        StreamEnd::Served => allowance.earn(RAPID_RESET_COST),
+                        StreamEnd::RapidReset => {
+                            flooded |= !allowance.spend(RAPID_RESET_COST, time::now)
+                        }
                     }
                 }
                 match connection.poll_accept(&mut Context::from_waker(&waker)) {
                     Poll::Ready(Some(Ok(accepted))) => {
                         taken.push(accepted.1.stream_id().as_u32());
-                        came.push(accepted);
+                        new_streams.push(accepted);
                     }
                     Poll::Ready(Some(Err(error))) => {
                         let _ = link.poll_flush(cx);
@@ -205,96 +204,99 @@ impl Served<'_> {
                     Poll::Ready(None) => {
                         let outcome = match phase {
                             Phase::Serving => Outcome::new(Reason::Ok, Side::Client),
-                            Phase::Ending => Outcome::new(Reason::Ok, Side::Proxy),
-                            Phase::Refused => Outcome::new(Reason::Http2Flood, Side::Client),
+                            Phase::Draining => Outcome::new(Reason::Ok, Side::Proxy),
+                            Phase::Flooded => Outcome::new(Reason::Http2Flood, Side::Client),
                         };
                         if link.poll_flush(cx).is_ready() {
                             return Poll::Ready(outcome);
                         }
-                        // The client may still read its last answers, or nothing any more.
+                        // Keep flushing as long as the client reads its last responses.
                         while timer.poll(cx).is_ready() {
-                            if phase == Phase::Refused || !link.take_moved() {
+                            if phase == Phase::Flooded || !link.take_moved() {
                                 return Poll::Ready(outcome);
                             }
-                            timer.set(time::now() + self.patience());
+                            timer.set(time::now() + self.drain_timeout());
                         }
                         return Poll::Pending;
                     }
-                    Poll::Pending if came.is_empty() => break,
-                    // By now what has come of their bodies was read as well, and can go on with them.
+                    Poll::Pending if new_streams.is_empty() => break,
+                    // The frames that followed their heads were read too, and can be sent with them.
                     Poll::Pending => {
                         self.select_rule(link);
-                        // By now the client must have learned that nothing more is taken here.
+                        // After this time, the client must have received the GOAWAY.
                         let late = last_request.is_some_and(|last| last <= time::now());
-                        for mut accepted in came.drain(..) {
+                        for mut accepted in new_streams.drain(..) {
                             if late {
                                 accepted.1.send_reset(h2::Reason::REFUSED_STREAM);
                                 continue;
                             }
-                            requests.push(request::take(cx, accepted, &self, link, timers.pop()));
+                            requests.push(stream::accept(cx, accepted, &self, link, timers.pop()));
                         }
                     }
                 }
             }
-            self.record_refused(link, &mut last_taken, &mut taken);
+            self.record_rejections(link, &mut last_taken, &mut taken);
             if let Poll::Ready(Err(_)) = link.poll_flush(cx) {
                 let gone = if requests.is_empty() { Reason::Ok } else { Reason::ClientGone };
                 return Poll::Ready(Outcome::new(gone, Side::Client));
             }
             let seen = link.seen();
-            // Fails while the client has not taken notice of the first settings.
-            if seen.uploads && !widened && connection.set_initial_window_size(LONG_WINDOW).is_ok() {
+            // This fails until the client has acknowledged the initial settings.
+            if seen.uploads
+                && !widened
+                && connection.set_initial_window_size(LARGE_STREAM_WINDOW).is_ok()
+            {
                 widened = true;
                 connection.set_target_window_size(2 * CONNECTION_WINDOW);
                 cx.waker().wake_by_ref();
             }
-            if phase != Phase::Refused && (flooded || seen.flooded) {
-                phase = Phase::Refused;
+            if phase != Phase::Flooded && (flooded || seen.flooded) {
+                phase = Phase::Flooded;
                 connection.abrupt_shutdown(h2::Reason::ENHANCE_YOUR_CALM);
-                timer.set(time::now() + LAST_REQUEST);
+                timer.set(time::now() + LAST_REQUEST_TIMEOUT);
                 cx.waker().wake_by_ref();
             }
-            let rested = std::mem::replace(&mut resting, requests.is_empty());
+            let was_idle = std::mem::replace(&mut is_idle, requests.is_empty());
             match phase {
                 Phase::Serving => {
-                    if resting && !rested {
+                    if is_idle && !was_idle {
                         timer.set(time::now() + self.http.options.keep_alive);
                     }
-                    let over = self.is_over() || resting && timer.poll(cx).is_ready();
-                    if !over {
+                    let should_close = self.should_close() || is_idle && timer.poll(cx).is_ready();
+                    if !should_close {
                         return Poll::Pending;
                     }
-                    // Streams that are open go on. What was sent before the client learns of this is
-                    // still served, and what comes later it may send again elsewhere.
-                    phase = Phase::Ending;
+                    // Open streams continue, and so do requests that are already in transit. The
+                    // client can retry later ones on another connection.
+                    phase = Phase::Draining;
                     connection.graceful_shutdown();
-                    last_request = Some(time::now() + self.patience());
-                    timer.set(time::now() + LAST_REQUEST);
+                    last_request = Some(time::now() + self.drain_timeout());
+                    timer.set(time::now() + LAST_REQUEST_TIMEOUT);
                     cx.waker().wake_by_ref();
                     Poll::Pending
                 }
-                Phase::Ending => {
-                    if resting && !rested {
-                        timer.set(time::now() + LAST_REQUEST);
+                Phase::Draining => {
+                    if is_idle && !was_idle {
+                        timer.set(time::now() + LAST_REQUEST_TIMEOUT);
                     }
-                    while resting && timer.poll(cx).is_ready() {
+                    while is_idle && timer.poll(cx).is_ready() {
                         let unsent = connection.has_streams() || link.has_unsent();
                         if !unsent || !link.take_moved() {
                             return Poll::Ready(Outcome::new(Reason::Ok, Side::Proxy));
                         }
-                        // The client still reads its last answers.
-                        timer.set(time::now() + self.patience());
+                        // The client is still reading its last responses.
+                        timer.set(time::now() + self.drain_timeout());
                     }
                     Poll::Pending
                 }
-                Phase::Refused => {
+                Phase::Flooded => {
                     timer.poll(cx).map(|()| Outcome::new(Reason::Http2Flood, Side::Client))
                 }
             }
         })
         .await;
-        self.record_refused(link, &mut last_taken, &mut taken);
-        // They learn of it by their streams.
+        self.record_rejections(link, &mut last_taken, &mut taken);
+        // The remaining requests see their streams fail, and end.
         link.close();
         drop(connection);
         let mut next = |cx: &mut Context<'_>| {
@@ -305,18 +307,18 @@ impl Served<'_> {
         outcome
     }
 
-    /// Records the requests that the library has refused in this turn, by itself.
-    fn record_refused(&self, link: &Link, last_taken: &mut u32, taken: &mut Vec<u32>) {
-        for (stream, refusal) in link.take_refusals() {
+    /// Records the requests that the `h2` crate rejected itself in this turn.
+    fn record_rejections(&self, link: &Link, last_taken: &mut u32, taken: &mut Vec<u32>) {
+        for (stream, rejection) in link.take_rejections() {
             if stream > *last_taken && !taken.contains(&stream) {
                 taken.push(stream);
-                request::record_unread(self, refusal);
+                stream::record_rejection(self, rejection);
             }
         }
         *last_taken = std::mem::take(taken).into_iter().fold(*last_taken, u32::max);
     }
 
-    /// Goes over to the rule as it is now. `false`: its requests go to this one no longer.
+    /// Switches to the current version of the rule. Returns `false` if there is none.
     fn follow_reload(&mut self) -> bool {
         let listener = &self.session.listener;
         let snapshot = listener.worker.snapshot.load();
@@ -340,18 +342,18 @@ impl Served<'_> {
         }
     }
 
-    /// For a client that is told to go, as long as it reads or learns of it.
-    fn patience(&self) -> Duration {
-        self.http.options.header_timeout.max(LAST_REQUEST)
+    /// How long a client has to notice a GOAWAY, or to read more of its last responses.
+    fn drain_timeout(&self) -> Duration {
+        self.http.options.header_timeout.max(LAST_REQUEST_TIMEOUT)
     }
 
-    /// Whether no further request is wanted here.
-    fn is_over(&mut self) -> bool {
+    /// Whether the connection should stop accepting requests.
+    fn should_close(&mut self) -> bool {
         self.session.listener.worker.is_draining() || self.replaced || !self.follow_reload()
     }
 }
 
-/// What ended a connection that the library has given up.
+/// The outcome of a connection that the `h2` crate ended with `error`.
 fn outcome_of(error: &h2::Error) -> Outcome {
     let reason = match error.reason() {
         Some(h2::Reason::ENHANCE_YOUR_CALM) if error.is_library() => Reason::Http2Flood,
@@ -371,9 +373,9 @@ mod tests {
         size_of::<F>()
     }
 
-    /// The library holds three buffers for it, of 28 KiB together.
+    /// The `h2` crate also holds three buffers, of 28 KiB in total.
     #[test]
-    fn a_connection_at_rest_is_small() {
+    fn an_idle_connection_is_small() {
         let (future, connection) = (future_size(serve), size_of::<Connection<LinkIo, Bytes>>());
         println!("serve {future}, connection {connection}");
         assert!(future + connection <= 3072, "{future} and {connection} bytes");

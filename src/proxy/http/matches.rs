@@ -1,4 +1,4 @@
-//! What routes match, as the router takes it: each host with each path.
+//! Expands the `match` of each route into the router's entries: one per host and path.
 
 use std::collections::BTreeMap;
 
@@ -8,14 +8,14 @@ use crate::http::route::{
 };
 use crate::proxy::http_plan::{PathMatch, RouteMatch};
 
-/// A route that no request takes, or a part of one.
+/// A route, or part of a route, that another route shadows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hidden {
-    /// Its index.
+    /// The index of the shadowed route.
     pub route: usize,
-    /// The index of the one that takes its requests.
+    /// The index of the route that gets its requests.
     pub behind: usize,
-    /// The first host and path of it that are taken, in short; `None`: all of it is.
+    /// The first shadowed host and path, or `None` if the whole route is shadowed.
     pub part: Option<String>,
 }
 
@@ -42,11 +42,11 @@ pub(crate) fn match_plans(plan: &RouteMatch) -> Result<Vec<MatchPlan>, HttpFault
     Ok(hosts.iter().flat_map(with_paths).collect())
 }
 
-/// What no request takes, because another route takes it.
+/// Finds the routes that other routes shadow.
 pub(super) fn hidden(matches: &[RouteMatch]) -> Vec<Hidden> {
     let (mut routes, mut plans, mut sizes) = (Vec::new(), Vec::new(), Vec::new());
     for (route, matches) in matches.iter().enumerate() {
-        // One that means nothing has its fault.
+        // An invalid match is reported elsewhere.
         let Ok(own) = match_plans(matches) else { return Vec::new() };
         sizes.push(own.len());
         routes.resize(routes.len() + own.len(), route);
@@ -56,13 +56,13 @@ pub(super) fn hidden(matches: &[RouteMatch]) -> Vec<Hidden> {
     for found in unreachable(&plans) {
         by_route.entry(routes[found.route]).or_default().push(found);
     }
-    let told = |(route, found): (usize, Vec<Unreachable>)| {
-        // A value that is written twice is behind its own route.
+    let describe = |(route, found): (usize, Vec<Unreachable>)| {
+        // A duplicate value is shadowed by its own route, which does not count.
         let first = found.iter().find(|found| routes[found.behind] != route)?;
         let part = (found.len() < sizes[route]).then(|| plans[first.route].label());
         Some(Hidden { route, behind: routes[first.behind], part })
     };
-    by_route.into_iter().filter_map(told).collect()
+    by_route.into_iter().filter_map(describe).collect()
 }
 
 /// Whether a path pattern spells out a parameter or an encoded slash. Such a route is meant for
@@ -83,7 +83,7 @@ fn path_pattern(path: &PathMatch) -> Result<PathPattern, MatchFault> {
     }
 }
 
-/// Where nothing is asked for, anything is taken.
+/// An empty list matches anything.
 fn or_any<T: Default>(mut all: Vec<T>) -> Vec<T> {
     if all.is_empty() {
         all.push(T::default());
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_without_a_value_is_what_no_request_has() {
+    fn a_header_without_values_matches_no_request() {
         let headers = vec![("x-canary".to_owned(), Vec::new())];
         let plans = match_plans(&RouteMatch { headers, ..RouteMatch::default() }).unwrap();
         assert_eq!(plans[0].headers, [("x-canary".to_owned(), Vec::new())]);

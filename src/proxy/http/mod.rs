@@ -1,36 +1,43 @@
-//! Requests of HTTP/1.x, by a loop of our own over `crate::http`, which reads and writes heads.
+//! The HTTP proxy: reads requests from a client connection, and serves each of them.
 //!
 //! ```text
-//!   HttpClient::serve ── next_request ─▶ Request ─▶ Exchange::run ─▶ After
-//!        ▲ one connection                 │ route, what goes on        │ answer passed on
-//!        └──────────────────── the next request ──────────────────────┘
+//!   client (HTTP/1), h2 ─ request::RequestReader ─▶ Request ─▶ exchange::run
+//!                           route, Filter::on_headers            │ Filter::on_request
+//!                                                                ├─ forward ─ fetch ─▶ backend
+//!                           respond::send_response ◀─────────────┘ or a local reply
+//!                           Filter::on_response
 //! ```
 //!
-//! A connection at rest holds no buffer and no future but its own.
+//! An idle connection holds no buffer and no future but its own.
 
-mod access;
 mod auth;
 mod bandwidth;
-mod call;
-mod chunks;
 mod client;
-mod coded;
+mod connection_access;
+mod disposition;
+mod error;
 mod exchange;
 mod facts;
 mod fault;
+mod fetch;
+mod filter;
+mod forward;
+mod grpc_call;
 mod h2;
 mod identity_headers;
 mod matches;
-mod own;
-mod protection;
 mod record;
 mod reload;
+mod reply;
 mod request;
+mod respond;
+mod route;
 mod rule;
 mod sticky;
+mod stream;
 mod texts;
+mod timeouts;
 mod timer;
-mod upload;
 mod worker;
 
 pub use auth::{Authenticator, PasswordThreads};
@@ -40,6 +47,7 @@ pub use fault::HttpFault;
 pub use matches::Hidden;
 #[cfg(feature = "node")]
 pub(crate) use matches::match_plans;
-pub use rule::{HttpRule, Route, RouteParts};
+pub use route::{Route, RouteParts};
+pub use rule::HttpRule;
 pub(super) use texts::RequestTexts;
 pub(super) use worker::HttpWorker;

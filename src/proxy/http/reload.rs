@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use crate::base::ListenAddr;
 use crate::net::tls::{HandshakeFault, Session};
-use crate::proxy::outcome::{Outcome, Reason, Side};
+use crate::proxy::outcome::Reason;
 use crate::proxy::rule::{Rule, Snapshot};
 
-use super::own::Own;
+use super::error::{ProxyError, RequestReason};
 use super::rule::HttpRule;
 
-/// How long a connection without a request may still take for a last one, when its rule is gone or the
-/// node drains.
-pub(super) const LAST_REQUEST: Duration = Duration::from_secs(1);
+/// How long an idle connection may take to send a last request, when its rule is gone or the node
+/// is draining.
+pub(super) const LAST_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why a connection may send no more requests after a reload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,13 +25,11 @@ pub(super) enum Revoked {
 }
 
 impl Revoked {
-    pub(super) fn response(self) -> Own {
+    pub(super) fn error(self) -> ProxyError {
         match self {
             // 421 lets the client repeat any request on a new connection (RFC 9110, section 15.5.20).
-            Revoked::Stale => Own::Refuse { status: 421, reason: "reloaded", side: Side::Proxy },
-            Revoked::Certificate(reason) => {
-                Own::refuse_for(403, Outcome::new(reason, Side::Client))
-            }
+            Revoked::Stale => ProxyError::proxy(421, RequestReason::Reloaded),
+            Revoked::Certificate(reason) => ProxyError::client(403, reason),
         }
     }
 }

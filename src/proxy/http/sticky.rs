@@ -1,68 +1,69 @@
-//! What a request says of the backend that its client keeps.
+//! Reads and sets the binding between a client and its backend.
 //!
-//! A route sets a cookie of its own name (`tg-` and a number made of the route's name), and honours each
-//! one of that kind that names one of its backends. So applications on one host leave each other's
-//! cookie alone, while routes and rules before the same backends share one.
+//! A route sets a cookie with its own name (`tg-` and a number derived from the route's name), and
+//! accepts any such cookie that names one of its backends. Applications on one host therefore do not
+//! overwrite each other's cookie, while routes and rules with the same backends share one.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::base::id::stable_hash;
 use crate::http::cookie::{Attributes, cookies, write_set_cookie};
-use crate::http::message::{Field, ResponseHead};
+use crate::http::message::Field;
+use crate::http::sink::FieldSink;
 use crate::http::sticky_cookie::{CookieKeys, CookieNonce, Placement};
 use crate::proxy::http_plan::{CookiePlan, StickyPlan};
 use crate::upstream::{Choice, KeptBackend, Lease};
 
-/// Cookies that are opened for one request; a host has not many more applications than that.
-const MOST_COOKIES: usize = 16;
+/// Maximum number of cookies decrypted per request. Few hosts have more applications than this.
+const MAX_COOKIES: usize = 16;
 
-/// How the clients of a route keep their backends.
+/// The sticky session settings of a route.
 pub(super) struct Sticky {
     plan: StickyPlan,
     keys: Arc<CookieKeys>,
-    /// Of the cookies that are set here.
+    /// The number in the name of this route's cookie.
     scope: u32,
 }
 
 /// What binds one request to a backend.
 #[derive(Debug)]
 pub(super) enum Binding {
-    /// Requests with the same number go to the same one.
+    /// Requests with the same hash go to the same backend.
     Hash(u64),
     Cookie(Box<CookieBinding>),
 }
 
-/// What the client's cookie says, and what it is to say.
+/// The client's cookie, and its next value.
 #[derive(Debug)]
 pub(super) struct CookieBinding {
     found: Option<Found>,
-    /// The present time, seconds since 1970.
+    /// The current Unix time, in seconds.
     now: u32,
-    /// What the answer tells the client; `None`: nothing new.
+    /// The placement to set in the response, if it changes.
     next: Option<Placement>,
 }
 
-/// A cookie that counts.
+/// A valid cookie.
 #[derive(Clone, Copy, Debug)]
 struct Found {
     scope: u32,
     placement: Placement,
     kept: KeptBackend,
-    /// It is one of the route's backends, in whatever state.
+    /// It names one of the route's backends, healthy or not.
     known: bool,
-    /// Half of its time is over.
+    /// Half of its lifetime has passed, so it is renewed.
     is_due: bool,
 }
 
 impl Sticky {
-    /// For the route that is known as `owner`.
+    /// `owner` is the name of the route's first pool.
     pub(super) fn new(plan: &StickyPlan, owner: &str, keys: &Arc<CookieKeys>) -> Sticky {
         Sticky { plan: plan.clone(), keys: Arc::clone(keys), scope: keys.scope(owner) }
     }
 
-    /// What a request with these `fields` says `now`, in seconds since 1970; `choice` is what holds for
-    /// its client without it, and `is_own` tells whether a backend is the route's.
+    /// The binding of a request with these `fields` at Unix time `now`. `choice` has the hash of the
+    /// client's address, and `is_own` says whether a backend belongs to the route.
     pub(super) fn read(
         &self,
         fields: &[Field<'_>],
@@ -84,8 +85,8 @@ impl Sticky {
         }
     }
 
-    /// The cookie that counts: of those that name one of the route's backends the latest, so that all
-    /// routes with these backends agree; else the route's own, whose backend is gone.
+    /// Finds the newest cookie that names one of the route's backends, so that all routes with these
+    /// backends agree. Without one, it returns the route's own cookie, whose backend is gone.
     fn find(
         &self,
         plan: &CookiePlan,
@@ -96,10 +97,10 @@ impl Sticky {
         let ttl = seconds(plan.ttl);
         let ours = cookies(fields)
             .filter_map(|(name, value)| Some((plan.scope_of(name)?, name, value)))
-            .take(MOST_COOKIES);
+            .take(MAX_COOKIES);
         let found = ours.filter_map(|(scope, name, value)| {
             let placement = self.keys.read(name, value)?;
-            // Clocks differ, and some were wrong.
+            // The cookie may come from a node whose clock is ahead.
             let age = now.abs_diff(placement.since);
             let kept = KeptBackend { address: placement.address, name: placement.name };
             let known = is_own(&kept);
@@ -110,8 +111,8 @@ impl Sticky {
         found.max_by_key(|found| (found.known, found.placement.since, found.placement.address))
     }
 
-    /// Whether the cookie called `name` is for this proxy alone: `binding` was read from it, or would
-    /// be set as it.
+    /// Whether the cookie called `name` is withheld from the backend, because `binding` was read from
+    /// it or would be stored in it.
     pub(super) fn hides(&self, name: &[u8], binding: &Binding) -> bool {
         let (StickyPlan::Cookie(plan), Binding::Cookie(cookie)) = (&self.plan, binding) else {
             return false;
@@ -120,21 +121,21 @@ impl Sticky {
         plan.scope_of(name).is_some_and(|scope| scope == self.scope || scope == found)
     }
 
-    /// Writes the field that tells a client of its backend, where it does not know: it came over TLS if
-    /// `secure`, and gets the answer `head`. `nonce` draws a number.
-    pub(super) fn write(
+    /// Adds a `Set-Cookie` header if the client's cookie is missing or outdated, and returns whether
+    /// it did. The response has this `status`, and `secure` says whether the request used TLS.
+    pub(super) fn set_cookie(
         &self,
-        out: &mut Vec<u8>,
+        out: &mut impl FieldSink,
         binding: &Binding,
-        head: &ResponseHead<'_>,
+        status: u16,
         secure: bool,
         nonce: impl FnOnce() -> CookieNonce,
-    ) {
+    ) -> bool {
         let (StickyPlan::Cookie(plan), Binding::Cookie(cookie)) = (&self.plan, binding) else {
-            return;
+            return false;
         };
-        // Who serves nobody now is not to be kept.
-        let Some(next) = cookie.next.filter(|_| !matches!(head.status, 502..=504)) else { return };
+        // Do not bind a client to a backend that cannot serve it.
+        let Some(next) = cookie.next.filter(|_| !matches!(status, 502..=504)) else { return false };
         let scope = cookie.found.map_or(self.scope, |found| found.scope);
         let name = format!("{}-{scope:08x}", plan.name);
         let attributes = Attributes {
@@ -146,11 +147,12 @@ impl Sticky {
         };
         let value = |out: &mut Vec<u8>| self.keys.write(out, name.as_bytes(), next, nonce());
         write_set_cookie(out, &name, value, &attributes);
+        true
     }
 }
 
 impl Binding {
-    /// `choice`, with what binds the client.
+    /// Adds the binding to `choice`.
     pub(super) fn apply<'a>(&'a self, choice: Choice<'a>) -> Choice<'a> {
         match self {
             Binding::Hash(key) => Choice { key: *key, ..choice },
@@ -160,8 +162,8 @@ impl Binding {
         }
     }
 
-    /// The client's backend, with its group as it was.
-    pub(super) fn placed(&self) -> Option<(&KeptBackend, usize)> {
+    /// The backend and the group that the client's cookie names.
+    pub(super) fn placement(&self) -> Option<(&KeptBackend, usize)> {
         match self {
             Binding::Hash(_) => None,
             Binding::Cookie(cookie) => {
@@ -170,14 +172,14 @@ impl Binding {
         }
     }
 
-    /// The request was sent to the backend of `lease`, in that group; `None`: the route has but one, and
-    /// leaves what the cookie says of those of other routes.
-    pub(super) fn reached(&mut self, lease: &Lease, group: Option<usize>) {
+    /// Records that the request went to the backend of `lease` in `group`. A route with one group
+    /// passes `None`, which preserves the group that another route stored in the cookie.
+    pub(super) fn bind(&mut self, lease: &Lease, group: Option<usize>) {
         let Binding::Cookie(cookie) = self else { return };
         let same = cookie.found.filter(|found| lease.is_at(&found.kept));
         let group = group.map(|group| u8::try_from(group).unwrap_or(u8::MAX));
         let group = group.or(same.map(|found| found.placement.group)).unwrap_or(0);
-        // What drains is kept for the rest of the time.
+        // The cookie of a draining backend is not renewed, but stays valid until it expires.
         let renews = lease.takes_new_clients();
         let stays =
             same.is_some_and(|found| found.placement.group == group && !(found.is_due && renews));
@@ -201,7 +203,7 @@ impl CookiePlan {
 }
 
 fn seconds(time: Duration) -> u32 {
-    // Shorter ones would be none at all.
+    // Zero means "no expiry", so a shorter lifetime is rounded up.
     let rounded = if time.is_zero() { 0 } else { time.as_secs().max(1) };
     u32::try_from(rounded).unwrap_or(u32::MAX)
 }

@@ -1,73 +1,45 @@
-//! The texts of a request that outlive its head: for the log, and for headers of the answer.
+//! The parts of a request that appear in the access log.
 
-use std::net::IpAddr;
+use crate::http::owned_head::OwnedRequestHead;
 
-use crate::http::message::{Field, RequestHead};
-use crate::http::template;
-
-/// What a client wrote, in one allocation.
+/// The logged strings of a request, in one allocation. A part that could not be parsed is empty.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RequestTexts {
     text: Box<str>,
-    /// Where each part ends; the last one ends with the text.
-    ends: [u32; 6],
+    /// The end offset of each part.
+    ends: [u32; 7],
     has_query: bool,
 }
 
 impl RequestTexts {
-    /// Copies them; the names of the client's program and of the page before only if they are
-    /// `logged`.
-    pub(super) fn new(head: &RequestHead<'_>, request_id: &str, logged: bool) -> Self {
-        let field = |name: &str| {
-            let mut fields = head.fields.iter().filter(|_| logged);
-            let found = fields.find(|field| field.name.eq_ignore_ascii_case(name));
-            found.map_or("", |Field { value, .. }| {
-                // The part before the first byte that is none of a text says enough.
-                std::str::from_utf8(value).unwrap_or_else(|error| {
-                    std::str::from_utf8(&value[..error.valid_up_to()]).unwrap_or("")
-                })
-            })
+    /// Copies them from `head`. `host` is the host that the request is for.
+    pub(super) fn new(head: &OwnedRequestHead, host: &str) -> Self {
+        // A value is cut at its first byte that is not UTF-8.
+        let header = |name: &str| {
+            let value = head.fields().value_of(name).unwrap_or_default();
+            value.utf8_chunks().next().map_or("", |chunk| chunk.valid())
         };
-        let query = head.query.unwrap_or_default();
         let parts = [
-            request_id,
-            head.method,
-            head.host,
-            head.path,
-            query,
-            field("user-agent"),
-            field("referer"),
+            head.request_id(),
+            head.method(),
+            host,
+            head.path(),
+            head.query().unwrap_or_default(),
+            header("user-agent"),
+            header("referer"),
         ];
         let mut text = String::with_capacity(parts.iter().map(|part| part.len()).sum());
-        let mut ends = [0; 6];
-        for (index, part) in parts.iter().enumerate() {
+        let ends = parts.map(|part| {
             text.push_str(part);
-            if let Some(end) = ends.get_mut(index) {
-                *end = text.len() as u32;
-            }
-        }
-        RequestTexts { text: text.into(), ends, has_query: head.query.is_some() }
-    }
-
-    /// For a request that names none.
-    pub(super) fn set_host(&mut self, host: &str) {
-        let at = self.ends[1] as usize;
-        self.text = [&self.text[..at], host, &self.text[at..]].concat().into();
-        let more = host.len() as u32;
-        self.ends[2..].iter_mut().for_each(|end| *end += more);
-    }
-
-    fn part(&self, index: usize) -> &str {
-        let start = if index == 0 { 0 } else { self.ends[index - 1] as usize };
-        let end = self.ends.get(index).map_or(self.text.len(), |end| *end as usize);
-        &self.text[start..end]
+            text.len() as u32
+        });
+        RequestTexts { text: text.into(), ends, has_query: head.query().is_some() }
     }
 
     pub(crate) fn request_id(&self) -> &str {
         self.part(0)
     }
 
-    /// Empty, as all that follow, where it could not be read.
     pub(crate) fn method(&self) -> &str {
         self.part(1)
     }
@@ -84,7 +56,7 @@ impl RequestTexts {
         self.has_query.then(|| self.part(4))
     }
 
-    /// Path and query, as the client wrote them.
+    /// The path and the query, as the client sent them.
     pub(crate) fn target(&self) -> String {
         match self.query() {
             Some(query) => [self.path(), "?", query].concat(),
@@ -100,22 +72,9 @@ impl RequestTexts {
         self.part(6)
     }
 
-    /// As templates have them.
-    pub(super) fn values<'v>(
-        &'v self,
-        scheme: &'v str,
-        client: IpAddr,
-        identity: &'v str,
-    ) -> template::Values<'v> {
-        template::Values {
-            scheme,
-            host: self.host(),
-            path: self.path(),
-            query: self.query(),
-            client,
-            identity,
-            request_id: self.request_id(),
-        }
+    fn part(&self, index: usize) -> &str {
+        let start = index.checked_sub(1).map_or(0, |before| self.ends[before]);
+        &self.text[start as usize..self.ends[index] as usize]
     }
 }
 
@@ -126,31 +85,12 @@ mod tests {
     use crate::http::request::parse_request;
 
     #[test]
-    fn each_part_is_found_again() {
+    fn every_part_can_be_read_back() {
         let bytes = b"GET /a?b=1 HTTP/1.1\r\nHost: c:80\r\nUser-Agent: d\xff\r\nReferer: e\r\n\r\n";
         let mut space = FieldSpace::new();
         let head = parse_request(bytes, &mut space, &HeadLimits::default()).unwrap().unwrap();
-        let texts = RequestTexts::new(&head, "7", true);
-        assert_eq!(
-            [
-                texts.request_id(),
-                texts.method(),
-                texts.host(),
-                texts.path(),
-                texts.user_agent(),
-                texts.referer()
-            ],
-            ["7", "GET", "c:80", "/a", "d", "e"]
-        );
-        assert_eq!(texts.query(), Some("b=1"));
-        assert_eq!(RequestTexts::new(&head, "7", false).user_agent(), "");
-        let mut hostless =
-            RequestTexts { text: "7GET/abc".into(), ends: [1, 4, 4, 6, 7, 8], has_query: true };
-        hostless.set_host("1.2.3.4:80");
-        assert_eq!(
-            (hostless.method(), hostless.host(), hostless.path()),
-            ("GET", "1.2.3.4:80", "/a")
-        );
-        assert_eq!((hostless.query(), hostless.user_agent()), (Some("b"), "c"));
+        let texts = RequestTexts::new(&OwnedRequestHead::new(&head, "7", None), head.host);
+        assert_eq!([texts.request_id(), texts.method(), texts.host()], ["7", "GET", "c:80"]);
+        assert_eq!([&texts.target(), texts.user_agent(), texts.referer()], ["/a?b=1", "d", "e"]);
     }
 }

@@ -1,4 +1,4 @@
-//! The one timer of a connection, which many deadlines take in turn.
+//! The single timer of a connection or stream, which serves each of its deadlines in turn.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -6,8 +6,8 @@ use std::time::Instant;
 
 use tokio::time::{Sleep, sleep_until};
 
-/// A deadline that moves with each step of a request, and may go on to another one. Moving it on costs nothing: when the timer
-/// fires too early, it is set to what is left.
+/// A movable deadline. Postponing it costs nothing: when the timer fires too early, it is reset to
+/// the remaining time.
 #[derive(Debug)]
 pub(super) struct Timer {
     sleep: Pin<Box<Sleep>>,
@@ -21,8 +21,8 @@ impl Timer {
         Timer { sleep: Box::pin(sleep_until(at.into())), at, armed: false }
     }
 
-    /// Goes on to another task, with a deadline of its own.
-    pub(super) fn pass_on(mut self, at: Instant) -> Self {
+    /// Prepares the timer for another task, with a new deadline.
+    pub(super) fn reuse(mut self, at: Instant) -> Self {
         self.set(at);
         self.armed = false;
         self
@@ -60,29 +60,29 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_deadline_holds_however_it_was_moved_before() {
-        let began = tokio::time::Instant::now().into_std();
-        let at = |seconds| began + Duration::from_secs(seconds);
+    async fn the_last_deadline_applies_however_it_was_moved() {
+        let started = tokio::time::Instant::now().into_std();
+        let at = |seconds| started + Duration::from_secs(seconds);
         let mut timer = Timer::new(at(10));
         assert!(poll_fn(|cx| Poll::Ready(timer.poll(cx).is_pending())).await);
         for (moves, due) in [(&[5][..], 5), (&[60, 20], 20), (&[90, 30, 40], 40)] {
             moves.iter().for_each(|seconds| timer.set(at(*seconds)));
             poll_fn(|cx| timer.poll(cx)).await;
-            assert_eq!(began.elapsed_since_start(), Duration::from_secs(due));
+            assert_eq!(started.elapsed_since_start(), Duration::from_secs(due));
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_next_task_is_woken_by_a_timer_that_another_had() {
-        let began = tokio::time::Instant::now().into_std();
-        let mut timer = Timer::new(began + Duration::from_secs(5));
+    async fn a_reused_timer_wakes_its_new_task() {
+        let started = tokio::time::Instant::now().into_std();
+        let mut timer = Timer::new(started + Duration::from_secs(5));
         let first = tokio::spawn(async move {
             assert!(poll_fn(|cx| Poll::Ready(timer.poll(cx).is_pending())).await);
             timer
         });
-        let mut timer = first.await.unwrap().pass_on(began + Duration::from_secs(7));
+        let mut timer = first.await.unwrap().reuse(started + Duration::from_secs(7));
         poll_fn(|cx| timer.poll(cx)).await;
-        assert_eq!(began.elapsed_since_start(), Duration::from_secs(7));
+        assert_eq!(started.elapsed_since_start(), Duration::from_secs(7));
     }
 
     trait ElapsedSinceStart {

@@ -1,4 +1,4 @@
-//! What the requests of one worker share.
+//! The state that the requests of one worker share.
 
 use std::time::Instant;
 
@@ -11,7 +11,7 @@ use crate::http::sticky_cookie::CookieNonce;
 use crate::http::websocket;
 use crate::upstream::WorkerConnections;
 
-/// Connections to backends, the source of request ids, and the date.
+/// Pooled backend connections, a random generator, and the cached `Date` value.
 #[derive(Debug)]
 pub(in crate::proxy) struct HttpWorker {
     pub(in crate::proxy) connections: WorkerConnections,
@@ -37,7 +37,7 @@ impl HttpWorker {
         RequestId::new(&mut self.random)
     }
 
-    /// A number below `bound`, which is not 0.
+    /// A random number below `bound`, which must not be 0.
     pub(super) fn below(&mut self, bound: u32) -> u32 {
         rand::RngExt::random_range(&mut self.random, 0..bound)
     }
@@ -46,12 +46,12 @@ impl HttpWorker {
         rand::RngExt::random(&mut self.random)
     }
 
-    /// A handshake for a client that makes none.
+    /// A WebSocket handshake on behalf of an HTTP/2 client.
     pub(super) fn websocket(&mut self) -> websocket::Handshake {
         websocket::Handshake::new(rand::RngExt::random(&mut self.random))
     }
 
-    /// The date at `unix_ms`, as a header has it.
+    /// The value of the `Date` header at `unix_ms`.
     pub(super) fn date(&mut self, unix_ms: u64) -> &str {
         let second = unix_ms / 1000;
         if std::mem::replace(&mut self.second, second) != second || self.date.is_empty() {
@@ -60,7 +60,7 @@ impl HttpWorker {
         &self.date
     }
 
-    /// Closes connections to backends that have rested long enough; every second or so.
+    /// Closes backend connections whose idle timeout has expired. Call this about once a second.
     pub(in crate::proxy) fn prune(&mut self, now: Instant) {
         self.connections.prune(now);
     }
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_date_goes_with_the_time() {
+    fn the_date_changes_with_each_second() {
         let mut worker = HttpWorker::default();
         assert_eq!(worker.date(784_111_777_999), "Sun, 06 Nov 1994 08:49:37 GMT");
         assert_eq!(worker.date(784_111_778_000), "Sun, 06 Nov 1994 08:49:38 GMT");

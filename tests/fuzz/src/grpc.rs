@@ -1,7 +1,7 @@
 //! What gRPC adds to HTTP: deadlines, messages, the status among trailers, and answers to checks.
 
 use tidegate::health::{Finding, read_grpc_health};
-use tidegate::http::grpc::{GrpcStatus, is_grpc, parse_timeout, read_message, write_message};
+use tidegate::http::grpc::{is_grpc, parse_timeout, read_message, write_message};
 
 /// Takes the value of a field, trailers, or the body of an answer.
 pub fn take(bytes: &[u8]) {
@@ -27,8 +27,6 @@ pub fn take(bytes: &[u8]) {
     assert!(written.iter().all(|byte| matches!(byte, b' '..=b'~')), "no field may hold it");
     assert_eq!(read_message(&written), text);
 
-    let named = bytes.to_ascii_lowercase().windows(11).any(|name| name == b"grpc-status");
-    assert!(named || GrpcStatus::in_trailers(bytes).is_none());
     assert!(!is_grpc(bytes) || !bytes.to_ascii_lowercase().starts_with(b"application/grpc-web"));
     if let Finding::Up(_) = read_grpc_health(bytes) {
         assert!(bytes.len() >= 7 && bytes[0] == 0, "it says nothing");

@@ -1,9 +1,12 @@
 //! What HTTP/2 adds to what is read: the heads of a client's frames, which are the same however they come,
-//! and the text of an answer that becomes frames.
+//! and an HTTP/1 response that is converted for an HTTP/2 client.
 
 use tidegate::http::h2::PREFACE;
+use tidegate::http::h2::encode::HeadBuilder;
 use tidegate::http::h2::flood::{FrameHead, FrameHeads};
-use tidegate::http::h2::response;
+use tidegate::http::head::{FieldSpace, HeadLimits};
+use tidegate::http::response::parse_response;
+use tidegate::http::sink::{FieldSink as _, HeadSink as _};
 
 /// Takes what a client sent, and what a backend sent.
 pub fn take(bytes: &[u8]) {
@@ -13,7 +16,7 @@ pub fn take(bytes: &[u8]) {
     assert_eq!(heads(&bytes.chunks(1).collect::<Vec<_>>()), whole);
     let before_last = whole.iter().rev().skip(1).map(|head| 9 + head.length as usize);
     assert!(whole.is_empty() || PREFACE.len() + before_last.sum::<usize>() + 9 <= bytes.len());
-    [false, true].into_iter().for_each(|to_head| answer(bytes, to_head));
+    convert_response(bytes);
 }
 
 fn heads(reads: &[&[u8]]) -> Vec<FrameHead> {
@@ -22,11 +25,17 @@ fn heads(reads: &[&[u8]]) -> Vec<FrameHead> {
     heads
 }
 
-fn answer(bytes: &[u8], to_head: bool) {
-    let Some(answer) = response::read(bytes, to_head) else { return };
-    assert!(bytes[..answer.length].ends_with(b"\r\n\r\n"));
-    assert_ne!(answer.head.status(), 101);
+fn convert_response(bytes: &[u8]) {
+    let mut space = FieldSpace::new();
+    let Ok(Some(head)) = parse_response(bytes, &mut space, &HeadLimits::default(), "GET") else {
+        return;
+    };
+    let mut builder = HeadBuilder::default();
+    builder.start_response(head.status, head.reason);
+    builder.add_all(head.fields.iter().copied());
+    let response = builder.into_response().expect("every parsed status is valid");
+    assert_ne!(response.status(), 101);
     for name in ["connection", "transfer-encoding", "upgrade", "keep-alive", "proxy-connection"] {
-        assert!(!answer.head.headers().contains_key(name), "{name}");
+        assert!(!response.headers().contains_key(name), "{name}");
     }
 }

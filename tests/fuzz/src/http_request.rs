@@ -5,12 +5,14 @@
 use std::net::IpAddr;
 
 use tidegate::http::client::{Connection, Origin, Scheme};
-use tidegate::http::connection_auth::{has_credentials, names_scheme, remove_close_option};
+use tidegate::http::connection_auth::{is_login, names_scheme};
 use tidegate::http::edits::Edits;
 use tidegate::http::error::HeadError;
 use tidegate::http::field_name::Role;
 use tidegate::http::forward::{Disclosure, RequestHop, write_request};
+use tidegate::http::h2::encode::HeadBuilder;
 use tidegate::http::head::{FieldSpace, HeadLimits, PROXY_BYTES};
+use tidegate::http::header_list::HeaderList;
 use tidegate::http::message::{Framing, MAX_FIELDS, PROXY_FIELDS, RequestHead, Version};
 use tidegate::http::partial::read_partial;
 use tidegate::http::request::parse_request;
@@ -74,6 +76,8 @@ fn sent_on(head: &RequestHead<'_>, trusted: bool, disclosure: Disclosure) {
         keep_alive: true,
         disclosure,
         hidden_cookies: None,
+        default_host: "",
+        added_fields: HeaderList::EMPTY,
         edits: Edits::NONE,
         values: &|_, _| {},
     };
@@ -106,11 +110,9 @@ fn sent_on(head: &RequestHead<'_>, trusted: bool, disclosure: Disclosure) {
         let name = field.name.to_ascii_lowercase();
         matches!(&*name, "authorization" | "proxy-authorization") && names_scheme(field.value)
     });
-    assert_eq!(has_credentials(&sent), logs_in, "{text}");
-    let mut closing = Vec::new();
-    write_request(&mut closing, head, &RequestHop { keep_alive: false, ..hop });
-    remove_close_option(&mut closing);
-    assert_eq!(closing, sent, "{text}");
+    let mut list = HeadBuilder::default();
+    write_request(&mut list, head, &hop);
+    assert_eq!(list.fields().any(|field| is_login(&field)), logs_in, "{text}");
 
     match hyper_peer::request(&sent) {
         Some(theirs) => {

@@ -5,6 +5,7 @@ use tidegate::http::edits::Edits;
 use tidegate::http::error::HeadError;
 use tidegate::http::forward::{ResponseHop, write_response};
 use tidegate::http::head::{FieldSpace, HeadLimits, PROXY_BYTES};
+use tidegate::http::header_list::HeaderList;
 use tidegate::http::message::{MAX_FIELDS, PROXY_FIELDS, ResponseHead, Version};
 use tidegate::http::response::parse_response;
 
@@ -45,7 +46,7 @@ fn sent_on(head: &ResponseHead<'_>, method: &str, version: Version, via: bool) {
         keep_alive: true,
         date: &|out| out.extend_from_slice(b"Sun, 06 Nov 1994 08:49:37 GMT"),
         via,
-        added_fields: b"",
+        added_fields: HeaderList::EMPTY,
         edits: Edits::NONE,
         values: &|_, _| {},
     };

@@ -30,3 +30,14 @@ async fn refusals_look_as_the_rule_says_but_for_programs_that_read_json() {
     let answer = client.ask("GET / HTTP/1.1\r\n\r\n").await;
     assert!(answer.contains("\r\n\r\n<h1>400</h1>host_missing, "), "{answer}");
 }
+
+#[tokio::test]
+async fn error_pages_follow_the_accept_header_of_the_client() {
+    let backend = Backend::answering(|_| "not HTTP\r\n\r\n".to_owned()).await;
+    let mut plan = http_plan(&[backend.address]);
+    plan.http.as_mut().unwrap().request_headers.set = vec![("Accept".into(), "text/html".into())];
+    let proxy = Proxy::of(plan).await;
+    let request = "GET / HTTP/1.1\r\nHost: a\r\nAccept: application/json\r\n\r\n";
+    let response = Client::of(&proxy).await.ask(request).await;
+    assert!(response.contains("\r\n\r\n{\"status\":502,"), "{response}");
+}

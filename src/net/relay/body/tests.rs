@@ -16,29 +16,13 @@ const SOON: Duration = Duration::from_secs(20);
 const BOTH: [Over; 2] = [Over::Tcp, Over::Tls];
 const MIB: usize = 1024 * 1024;
 
-type Transfer<'a> = BodyTransfer<'a, Sentence>;
+type Transfer<'a> = BodyTransfer<'a>;
 
-/// A body that ends with a full stop, of which no spaces are passed on, and `!` instead of the end.
-struct Sentence(&'static [u8]);
-
-impl BodyFilter for Sentence {
-    fn filter(&mut self, read: &mut [u8]) -> io::Result<Filtered> {
-        let mut keep = 0;
-        for place in 0..read.len() {
-            match read[place] {
-                b'.' => {
-                    let end = BodyEnd { used: place + 1, tail: self.0.into() };
-                    return Ok(Filtered { keep, end: Some(end) });
-                }
-                b' ' => {}
-                b'\0' => return Err(io::ErrorKind::InvalidData.into()),
-                other => {
-                    read[keep] = other;
-                    keep += 1;
-                }
-            }
-        }
-        Ok(Filtered { keep, end: None })
+impl Transfer<'_> {
+    fn length(length: u64) -> Self {
+        let mut transfer = Self::until_close();
+        transfer.set_length(length);
+        transfer
     }
 }
 
@@ -148,14 +132,13 @@ async fn a_short_message_behind_a_very_long_body_is_not_held_up() {
 #[tokio::test]
 async fn a_source_that_ends_within_the_body_has_truncated_it() {
     for over in BOTH {
-        for mut body in [Transfer::length(10), Transfer::filtered(Sentence(b""))] {
-            let mut way = Way::new(over, over).await;
-            way.sender.write_all(b"01234").await.unwrap();
-            way.sender.shutdown().await.unwrap();
-            let carried = way.carry(&mut body).await;
-            assert!(matches!(carried, Err(TransferError::Truncated)), "{over:?}: {carried:?}");
-            assert_eq!(way.received().await, b"01234", "what came before is delivered");
-        }
+        let mut body = Transfer::length(10);
+        let mut way = Way::new(over, over).await;
+        way.sender.write_all(b"01234").await.unwrap();
+        way.sender.shutdown().await.unwrap();
+        let carried = way.carry(&mut body).await;
+        assert!(matches!(carried, Err(TransferError::Truncated)), "{over:?}: {carried:?}");
+        assert_eq!(way.received().await, b"01234", "what came before is delivered");
     }
 }
 
@@ -195,67 +178,6 @@ async fn an_answer_until_the_close_is_truncated_by_a_reset_that_a_write_has_met(
     poll_fn(|cx| Poll::Ready(way.from.send(cx, b"more"))).await.unwrap_err();
     let carried = poll_fn(|cx| answer.poll(cx, &mut way.from, &mut way.to)).await;
     assert!(matches!(carried, Err(TransferError::Truncated)), "{carried:?}");
-}
-
-#[tokio::test]
-async fn a_filter_finds_the_end_and_what_follows_is_the_next_message() {
-    for over in BOTH {
-        let mut way = Way::new(over, over).await;
-        way.sender.write_all(b"a b c.d e").await.unwrap();
-        way.carry(&mut Transfer::filtered(Sentence(b"!"))).await.unwrap();
-        assert!(way.from.has_ahead());
-        let rest = async {
-            tokio::task::yield_now().await;
-            way.sender.write_all(b" f.").await.unwrap();
-        };
-        let mut body = Transfer::filtered(Sentence(b" and a tail longer than the end"));
-        let (from, to) = (&mut way.from, &mut way.to);
-        tokio::join!(poll_fn(|cx| body.poll(cx, from, to)), rest).0.unwrap();
-        assert!(!way.from.has_ahead());
-        assert_eq!(way.received().await, b"abc!def and a tail longer than the end");
-    }
-    let mut way = Way::new(Over::Tcp, Over::Tcp).await;
-    way.sender.write_all(b"\0").await.unwrap();
-    let carried = way.carry(&mut Transfer::filtered(Sentence(b""))).await;
-    assert!(matches!(carried, Err(TransferError::Invalid(_))), "{carried:?}");
-}
-
-#[test]
-fn the_first_bytes_of_a_body_are_taken_from_what_came_with_its_head() {
-    let begin = |mut body: Transfer<'_>, read: &[u8]| {
-        let mut read = read.to_vec();
-        let BodyStart { keep, used } = body.begin(&mut read).unwrap();
-        assert_eq!(body.moved(), keep as u64);
-        (String::from_utf8(read[..keep].to_vec()).unwrap(), used)
-    };
-    assert_eq!(begin(Transfer::length(3), b"abcdef"), ("abc".to_owned(), 3));
-    assert_eq!(begin(Transfer::length(9), b"abcdef"), ("abcdef".to_owned(), 6));
-    assert_eq!(begin(Transfer::length(0), b"abcdef"), (String::new(), 0));
-    assert_eq!(begin(Transfer::until_close(), b"abcdef"), ("abcdef".to_owned(), 6));
-    assert_eq!(begin(Transfer::filtered(Sentence(b"!")), b"a b.c"), ("ab!".to_owned(), 4));
-}
-
-#[tokio::test]
-async fn a_body_that_has_begun_with_its_head_goes_on_behind_it() {
-    for over in BOTH {
-        let mut way = Way::new(over, over).await;
-        way.sender.write_all(b"HEADab. next").await.unwrap();
-        let mut body = Transfer::filtered(Sentence(b" a longer tail"));
-        poll_fn(|cx| {
-            let Way { from, to, .. } = &mut way;
-            let begun = from.poll_head(cx, |cx, read, outgoing| {
-                outgoing.extend_from_slice(b"head:");
-                let BodyStart { keep, used } = body.begin(&mut read[4..]).unwrap();
-                to.send_with_body(cx, outgoing, &read[4..4 + keep]).unwrap();
-                (4 + used, ())
-            });
-            begun.map(|begun| begun.unwrap().unwrap())
-        })
-        .await;
-        way.carry(&mut body).await.unwrap();
-        way.carry(&mut Transfer::length(5)).await.unwrap();
-        assert_eq!(way.received().await, b"head:ab a longer tail next");
-    }
 }
 
 #[tokio::test]
@@ -352,22 +274,6 @@ async fn a_receiver_that_answers_and_leaves_ends_the_transfer_and_its_answer_can
 }
 
 #[tokio::test]
-async fn a_pacer_is_charged_for_what_came_with_the_head() {
-    let mut way = Way::new(Over::Tcp, Over::Tcp).await;
-    let pacer = Pacer::new(NonZeroU64::new(1024).unwrap(), time::now());
-    let mut body = Transfer::length(1 << 20).paced([Some(&pacer), None, None]);
-    way.sender.write_all(b"more").await.unwrap();
-    way.from.socket().unwrap().readable().await.unwrap();
-    body.begin(&mut [0; 64 * 1024]).unwrap();
-    poll_fn(|cx| {
-        assert!(body.poll(cx, &mut way.from, &mut way.to).is_pending());
-        Poll::Ready(())
-    })
-    .await;
-    assert_eq!(body.moved(), 64 * 1024, "a minute's worth was spent, and more was read");
-}
-
-#[tokio::test]
 async fn short_bodies_that_share_a_pacer_are_held_back_as_a_long_one_is() {
     let mut way = Way::new(Over::Tcp, Over::Tcp).await;
     let began = time::now();
@@ -383,37 +289,23 @@ async fn short_bodies_that_share_a_pacer_are_held_back_as_a_long_one_is() {
     assert!(took >= Duration::from_millis(330), "{took:?}");
 }
 
-#[test]
-fn what_went_with_the_head_still_counts_when_a_pace_is_set() {
-    let mut body = Transfer::length(5);
-    assert_eq!(body.begin(&mut b"abc".to_vec()).unwrap(), BodyStart { keep: 3, used: 3 });
-    assert!(!body.is_complete());
-    let mut body = body.paced([None; 3]);
-    assert_eq!(body.begin(&mut b"defg".to_vec()).unwrap(), BodyStart { keep: 2, used: 2 });
-    assert_eq!((body.moved(), body.is_complete()), (5, true));
-}
-
 #[tokio::test]
-async fn a_body_that_is_dropped_leaves_the_next_message() {
-    for over in BOTH {
-        for (mut body, sent) in [
-            (Transfer::length(10), &b"0123456789next"[..]),
-            (Transfer::filtered(Sentence(b"")), &b"as it ends. next"[..]),
-        ] {
-            let mut way = Way::new(over, over).await;
-            way.sender.write_all(sent).await.unwrap();
-            let dropped = poll_fn(|cx| body.poll_discard(cx, &mut way.from));
-            timeout(SOON, dropped).await.expect("it never ends").unwrap();
-            let next = |cx: &mut Context<'_>| {
-                way.from.poll_head(cx, |_, read, _| (read.len(), read.to_vec()))
-            };
-            let next = timeout(SOON, poll_fn(next)).await.unwrap().unwrap().unwrap();
-            assert!(next.ends_with(b"next") && next.len() <= 5, "{next:?}");
+async fn inspected_bytes_are_charged_and_unused_bytes_stay_on_the_stream() {
+    let (mut sender, from) = streams(Over::Tcp).await;
+    let mut from = MessageStream::from(from);
+    let pacer = Pacer::new(NonZeroU64::new(10).unwrap(), time::now());
+    let mut body = Transfer::until_close().paced([Some(&pacer), None, None]);
+    sender.write_all(&[b'x'; 100]).await.unwrap();
+    let mut unpaced = Transfer::until_close();
+    let read = poll_fn(|cx| unpaced.poll_read(cx, &mut from, 60, |_, _, read| (50, read.len())));
+    assert_eq!((read.await.unwrap(), from.ahead().len()), (60, 10));
+    let mut reads = 0;
+    poll_fn(|cx| {
+        while body.poll_read(cx, &mut from, 1, |_, _, read| (read.len(), ())).is_ready() {
+            reads += 1;
         }
-        let mut way = Way::new(over, over).await;
-        way.sender.write_all(b"half").await.unwrap();
-        way.sender.end().await.unwrap();
-        let dropped = poll_fn(|cx| Transfer::length(10).poll_discard(cx, &mut way.from)).await;
-        assert!(matches!(dropped, Err(TransferError::Truncated)), "{dropped:?}");
-    }
+        Poll::Ready(())
+    })
+    .await;
+    assert!((1..10).contains(&reads), "{reads} bytes were read without a pause");
 }

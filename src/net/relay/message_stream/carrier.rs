@@ -1,5 +1,6 @@
 //! What carries messages: a connection of their own, or a stream that shares one with others.
 
+use std::any::Any;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -11,31 +12,13 @@ use crate::net::client_watch::{ClientWatch, Departing, Received};
 use crate::net::relay::transport::{MaybeTlsStream, RelayIo};
 use crate::net::tcp_info::unacknowledged;
 
-/// A stream for one request and its answer. It reads and writes them as a connection of HTTP/1.1
-/// does, and makes of them what the protocol below has in their place.
-pub(crate) trait SharedStream: RelayIo + Departing + Send {
+/// A stream for one request and its response. Reads and writes carry only their bodies.
+pub(crate) trait SharedStream: RelayIo + Departing + Any + Send {
     /// Whether the peer has certainly done nothing about what it was sent.
     fn was_refused(&self) -> bool;
 
     /// Whether it was refused alone, on a connection that goes on: its peer has too much to do.
     fn was_turned_away(&self) -> bool {
-        false
-    }
-
-    /// What was wrong with what the peer has sent, where its stream was reset for it. What still comes is
-    /// dropped.
-    fn fault(&mut self) -> Option<&'static str> {
-        None
-    }
-
-    /// Ready when the peer sends no more. What still comes is dropped, and makes no room for more.
-    fn poll_silent(&mut self, _: &mut Context<'_>) -> Poll<()> {
-        Poll::Ready(())
-    }
-
-    /// Ends what is being sent, and was cut off, by `trailers`, lines of fields. `false`: there is no
-    /// place for any.
-    fn end_with(&mut self, _trailers: &[u8]) -> bool {
         false
     }
 

@@ -1,4 +1,4 @@
-//! Names and passwords against a file of users.
+//! Basic auth: verifies credentials against a password file, and caches the valid ones.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -18,108 +18,108 @@ use crate::proxy::auth_plan::UserFile;
 
 use super::threads::PasswordThreads;
 
-/// Good credentials that are remembered: more users than one file mostly has, in some 100 KB.
-const MOST_KNOWN: usize = 2048;
-/// For how long.
-const KNOWN_FOR: Duration = Duration::from_secs(600);
-/// For a thread to be free, and to be done.
-const PATIENCE: Duration = Duration::from_secs(15);
+/// Capacity of the credential cache. It exceeds the size of most files and takes about 100 KB.
+const MAX_CACHED: usize = 2048;
+const CACHE_TTL: Duration = Duration::from_secs(600);
+/// Covers both the wait for a thread and the verification.
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// What credentials are worth.
+/// The result of verifying credentials.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::proxy::http) enum Judgement {
-    Good,
-    Wrong,
-    /// Too many others are being verified.
+pub(in crate::proxy::http) enum Verdict {
+    Valid,
+    Invalid,
+    /// Too many other credentials are being verified.
     Busy,
 }
 
-/// The users of one file. Another content makes another one.
+/// The users of one version of a password file.
 pub(in crate::proxy::http) struct BasicAuth {
     file: Arc<UserFile>,
     threads: Arc<PasswordThreads>,
-    /// Shared with the ones before: whose line has not changed need not be verified again, and all
-    /// of a file's users at once would take a while.
+    /// Shared with earlier versions of the file. Users whose line is unchanged stay cached, because
+    /// verifying all of them again would be slow.
     shared: Arc<Shared>,
 }
 
 struct Shared {
     key: TagKey,
-    memory: Mutex<Memory>,
+    cache: Mutex<Cache>,
 }
 
-struct Memory {
+struct Cache {
     known: KnownCredentials,
-    /// Being verified, with all that wait for it: a browser asks for a page's parts at once.
-    pending: HashMap<CredentialsTag, Vec<oneshot::Sender<Judgement>>>,
+    /// Credentials that are being verified, with their waiters. A browser sends many requests with
+    /// the same credentials concurrently.
+    pending: HashMap<CredentialsTag, Vec<oneshot::Sender<Verdict>>>,
 }
 
 impl BasicAuth {
-    /// `before`: what judged by the same file until now.
+    /// `previous` is the instance for the last version of the same file.
     pub(super) fn new(
         file: Arc<UserFile>,
         threads: Arc<PasswordThreads>,
-        before: Option<&BasicAuth>,
+        previous: Option<&BasicAuth>,
     ) -> Arc<Self> {
-        let shared = before.map(|before| Arc::clone(&before.shared)).unwrap_or_else(|| {
-            let known = KnownCredentials::new(MOST_KNOWN, KNOWN_FOR);
-            let memory = Mutex::new(Memory { known, pending: HashMap::new() });
-            Arc::new(Shared { key: TagKey::new(rand::random()), memory })
+        let shared = previous.map(|previous| Arc::clone(&previous.shared)).unwrap_or_else(|| {
+            let known = KnownCredentials::new(MAX_CACHED, CACHE_TTL);
+            let cache = Mutex::new(Cache { known, pending: HashMap::new() });
+            Arc::new(Shared { key: TagKey::new(rand::random()), cache })
         });
         Arc::new(BasicAuth { file, threads, shared })
     }
 
-    /// Where its users are.
+    /// The path of the password file.
     pub(super) fn path(&self) -> &Path {
         &self.file.path
     }
 
-    /// Whether they were found good a short while ago.
-    pub(in crate::proxy::http) fn knows(&self, credentials: &Credentials) -> bool {
+    /// Whether `credentials` were recently verified as valid.
+    pub(in crate::proxy::http) fn is_cached(&self, credentials: &Credentials) -> bool {
         let Some(hash) = self.file.users.get(credentials.user()) else { return false };
         let tag = self.shared.key.tag(credentials, hash);
-        self.shared.memory.lock().known.contains(&tag, time::now())
+        self.shared.cache.lock().known.contains(&tag, time::now())
     }
 
-    /// Has a thread verify them for `client`.
-    pub(in crate::proxy::http) async fn judge(
+    /// Verifies the `credentials` of `client` on a password thread.
+    pub(in crate::proxy::http) async fn verify(
         self: &Arc<Self>,
         credentials: &Credentials,
         client: IpAddr,
-    ) -> Judgement {
+    ) -> Verdict {
         if self.file.users.count() == 0 {
-            return Judgement::Wrong;
+            return Verdict::Invalid;
         }
-        let Some(judgement) = self.enqueue(credentials, client) else { return Judgement::Busy };
-        timeout(PATIENCE, judgement).await.ok().and_then(Result::ok).unwrap_or(Judgement::Busy)
+        let Some(verdict) = self.enqueue(credentials, client) else { return Verdict::Busy };
+        timeout(VERIFY_TIMEOUT, verdict).await.ok().and_then(Result::ok).unwrap_or(Verdict::Busy)
     }
 
     fn enqueue(
         self: &Arc<Self>,
         credentials: &Credentials,
         client: IpAddr,
-    ) -> Option<oneshot::Receiver<Judgement>> {
-        let (tell, told) = oneshot::channel();
+    ) -> Option<oneshot::Receiver<Verdict>> {
+        let (sender, receiver) = oneshot::channel();
         let (hash, _) = self.hash(credentials)?;
         let tag = self.shared.key.tag(credentials, hash);
-        let mut memory = self.shared.memory.lock();
-        match memory.pending.entry(tag) {
-            Entry::Occupied(others) => others.into_mut().push(tell),
-            Entry::Vacant(place) => {
+        let mut cache = self.shared.cache.lock();
+        match cache.pending.entry(tag) {
+            Entry::Occupied(others) => others.into_mut().push(sender),
+            Entry::Vacant(entry) => {
                 let (own, credentials) = (Arc::clone(self), credentials.clone());
-                // The job cannot get at the entry before it is there: it needs the lock.
-                let runs = self.threads.run(client, move || own.verify(tag, &credentials));
+                // The job needs the lock, so it cannot run before the entry is inserted.
+                let runs = self.threads.run(client, move || own.verify_blocking(tag, &credentials));
                 if !runs {
                     return None;
                 }
-                place.insert(vec![tell]);
+                entry.insert(vec![sender]);
             }
         }
-        Some(told)
+        Some(receiver)
     }
 
-    /// What to check against, and whether there is such a user. For an unknown name it is somebody's
-    /// hash, or the time would tell.
+    /// The hash to verify against, and whether the user exists. An unknown user gets another user's
+    /// hash, so that timing does not reveal which names exist.
     fn hash(&self, credentials: &Credentials) -> Option<(&PasswordHash, bool)> {
         let users = &self.file.users;
         match users.get(credentials.user()) {
@@ -128,41 +128,43 @@ impl BasicAuth {
         }
     }
 
-    /// On a thread of its own.
-    fn verify(&self, tag: CredentialsTag, credentials: &Credentials) {
+    /// Runs on a password thread.
+    fn verify_blocking(&self, tag: CredentialsTag, credentials: &Credentials) {
         {
-            let mut memory = self.shared.memory.lock();
-            let waiting = memory.pending.get(&tag);
+            let mut cache = self.shared.cache.lock();
+            let waiting = cache.pending.get(&tag);
             if waiting.is_none_or(|all| all.iter().all(oneshot::Sender::is_closed)) {
-                memory.pending.remove(&tag);
+                cache.pending.remove(&tag);
                 return;
             }
         }
-        let _forget = Forget { memory: &self.shared.memory, tag };
+        let _guard = RemoveOnPanic { cache: &self.shared.cache, tag };
         let hash = self.hash(credentials);
-        let good = hash.is_some_and(|(hash, exists)| hash.is_of(credentials.password()) && exists);
-        let mut memory = self.shared.memory.lock();
-        if good {
-            memory.known.insert(tag, time::now());
+        let is_valid =
+            hash.is_some_and(|(hash, exists)| hash.is_of(credentials.password()) && exists);
+        let mut cache = self.shared.cache.lock();
+        if is_valid {
+            cache.known.insert(tag, time::now());
         }
-        let judgement = if good { Judgement::Good } else { Judgement::Wrong };
-        for waiting in memory.pending.remove(&tag).into_iter().flatten() {
-            // It may have gone meanwhile.
-            let _ = waiting.send(judgement);
+        let verdict = if is_valid { Verdict::Valid } else { Verdict::Invalid };
+        for waiting in cache.pending.remove(&tag).into_iter().flatten() {
+            // The waiter may have given up.
+            let _ = waiting.send(verdict);
         }
     }
 }
 
-/// Has nobody wait for a check that panicked. After any other the entry may be the next request's.
-struct Forget<'a> {
-    memory: &'a Mutex<Memory>,
+/// Wakes the waiters of a verification that panicked. After a normal end, the entry may already
+/// belong to the next request.
+struct RemoveOnPanic<'a> {
+    cache: &'a Mutex<Cache>,
     tag: CredentialsTag,
 }
 
-impl Drop for Forget<'_> {
+impl Drop for RemoveOnPanic<'_> {
     fn drop(&mut self) {
         if thread::panicking() {
-            self.memory.lock().pending.remove(&self.tag);
+            self.cache.lock().pending.remove(&self.tag);
         }
     }
 }
@@ -174,7 +176,7 @@ mod tests {
     use super::*;
     use crate::auth::Users;
 
-    /// Of `secret`, with cost 8: some 15 ms, and ten times that in a debug build.
+    /// The password is `secret`. Cost 8 takes about 15 ms, and ten times that in a debug build.
     const ALICE: &str = "alice:$2y$08$xTz.NN4N3iDxB7IrpYkweeAc/34XHZSK48nfC6rLXYKAaSQ5XtS1.";
 
     const CLIENT: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
@@ -193,52 +195,58 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_the_right_password_is_good_and_is_known_from_then_on() {
+    async fn only_the_correct_password_is_valid_and_cached() {
         let basic = basic(ALICE);
         for wrong in ["alice:secrets", "alice:", "bob:secret", ":secret"] {
-            assert_eq!(basic.judge(&credentials(wrong), CLIENT).await, Judgement::Wrong, "{wrong}");
-            assert!(!basic.knows(&credentials(wrong)));
+            assert_eq!(
+                basic.verify(&credentials(wrong), CLIENT).await,
+                Verdict::Invalid,
+                "{wrong}"
+            );
+            assert!(!basic.is_cached(&credentials(wrong)));
         }
         let right = credentials("alice:secret");
-        assert!(!basic.knows(&right));
-        assert_eq!(basic.judge(&right, CLIENT).await, Judgement::Good);
-        assert!(basic.knows(&right) && !basic.knows(&credentials("alice:secrets")));
-        assert!(basic.shared.memory.lock().pending.is_empty());
+        assert!(!basic.is_cached(&right));
+        assert_eq!(basic.verify(&right, CLIENT).await, Verdict::Valid);
+        assert!(basic.is_cached(&right) && !basic.is_cached(&credentials("alice:secrets")));
+        assert!(basic.shared.cache.lock().pending.is_empty());
     }
 
     #[tokio::test]
-    async fn who_tries_a_wrong_password_again_at_once_is_told_so_each_time() {
+    async fn a_repeated_wrong_password_is_rejected_each_time() {
         let basic = basic("alice:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=");
         for n in 0..5000 {
-            let judgement = basic.judge(&credentials("alice:secrets"), CLIENT).await;
-            assert_eq!(judgement, Judgement::Wrong, "{n}");
+            let verdict = basic.verify(&credentials("alice:secrets"), CLIENT).await;
+            assert_eq!(verdict, Verdict::Invalid, "{n}");
         }
     }
 
     #[tokio::test]
-    async fn many_requests_of_one_user_at_once_are_one_check() {
+    async fn concurrent_requests_of_one_user_share_one_verification() {
         let basic = basic(ALICE);
         let right = credentials("alice:secret");
         // More than may wait for a thread.
         let all: Vec<_> = (0..500).map(|_| basic.enqueue(&right, CLIENT).unwrap()).collect();
-        assert!(basic.shared.memory.lock().pending.len() <= 1);
-        for told in all {
-            assert_eq!(told.await, Ok(Judgement::Good));
+        assert!(basic.shared.cache.lock().pending.len() <= 1);
+        for receiver in all {
+            assert_eq!(receiver.await, Ok(Verdict::Valid));
         }
     }
 
     #[tokio::test]
-    async fn who_is_known_stays_so_until_the_password_changes() {
+    async fn cached_credentials_stay_valid_until_the_password_changes() {
         let old = basic(ALICE);
         let right = credentials("alice:secret");
-        assert_eq!(old.judge(&right, CLIENT).await, Judgement::Good);
+        assert_eq!(old.verify(&right, CLIENT).await, Verdict::Valid);
         let after = |text: &str| BasicAuth::new(file(text), Arc::default(), Some(&old));
-        assert!(after(&format!("bob:{{SHA}}5en6G6MezRroT3XKqkdPOmY/BfQ=\n{ALICE}")).knows(&right));
+        assert!(
+            after(&format!("bob:{{SHA}}5en6G6MezRroT3XKqkdPOmY/BfQ=\n{ALICE}")).is_cached(&right)
+        );
         let changed = "alice:{SHA}6en6G6MezRroT3XKqkdPOmY/BfQ=";
         for text in [changed, &ALICE.replace("alice", "bob")] {
             let new = after(text);
-            assert!(!new.knows(&right), "{text}");
-            assert_eq!(new.judge(&right, CLIENT).await, Judgement::Wrong, "{text}");
+            assert!(!new.is_cached(&right), "{text}");
+            assert_eq!(new.verify(&right, CLIENT).await, Verdict::Invalid, "{text}");
         }
     }
 }

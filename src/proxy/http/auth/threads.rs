@@ -1,5 +1,5 @@
-//! Threads that verify passwords. One check may hold a core for a second, so it never runs where
-//! connections are served; few run at once, each behind all that carries traffic, and few wait.
+//! The threads that verify passwords. One verification can occupy a CPU for a second, so it never
+//! runs on a worker. The threads are few and have low priority, and their queue is bounded.
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
@@ -12,19 +12,19 @@ use parking_lot::{Condvar, Mutex};
 
 use crate::net::lower_thread_priority;
 
-/// Checks that wait, a few hundred bytes each. Who has waited too long goes, and is not checked.
-const MOST_WAITING: usize = 512;
-/// Of one client: who tries many passwords must not keep others out. At 50 ms each, its last one
-/// waits for three seconds.
-const MOST_OF_CLIENT: usize = 64;
-/// A thread without work ends after this.
-const IDLE: Duration = Duration::from_secs(10);
+/// Each queued job takes a few hundred bytes. A job whose waiters have timed out is skipped.
+const MAX_QUEUED: usize = 512;
+/// A client that tries many passwords must not lock others out. At 50 ms each, its last job waits
+/// for 3 seconds.
+const MAX_QUEUED_PER_CLIENT: usize = 64;
+/// An idle thread exits after this time.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// Threads that are started when there is work, as many as half of the processors.
+/// Threads for password verification. They start on demand, up to half the CPUs and at most 8.
 pub struct PasswordThreads {
-    most: usize,
+    max_threads: usize,
     state: Mutex<State>,
     work: Condvar,
 }
@@ -34,7 +34,7 @@ struct State {
     waiting: VecDeque<(IpAddr, Job)>,
     threads: usize,
     idle: usize,
-    /// Whose check began last: others go first.
+    /// The client whose job started last. Other clients go first.
     last: Option<IpAddr>,
 }
 
@@ -51,7 +51,7 @@ impl Default for PasswordThreads {
     fn default() -> Self {
         let cores = thread::available_parallelism().map_or(1, usize::from);
         PasswordThreads {
-            most: cores.div_ceil(2).min(8),
+            max_threads: cores.div_ceil(2).min(8),
             state: Mutex::default(),
             work: Condvar::new(),
         }
@@ -59,18 +59,19 @@ impl Default for PasswordThreads {
 }
 
 impl PasswordThreads {
-    /// Runs `job` in its turn. `false`: too many wait, in all or for `client`, or there is no thread.
+    /// Queues `job`. Returns `false` if the queue is full, overall or for `client`, or if no thread
+    /// can be started.
     pub(super) fn run(
         self: &Arc<Self>,
         client: IpAddr,
         job: impl FnOnce() + Send + 'static,
     ) -> bool {
         let mut state = self.state.lock();
-        let of_client = state.waiting.iter().filter(|(other, _)| *other == client).count();
-        if state.waiting.len() >= MOST_WAITING || of_client >= MOST_OF_CLIENT {
+        let from_client = state.waiting.iter().filter(|(other, _)| *other == client).count();
+        if state.waiting.len() >= MAX_QUEUED || from_client >= MAX_QUEUED_PER_CLIENT {
             return false;
         }
-        if state.idle <= state.waiting.len() && state.threads < self.most {
+        if state.idle <= state.waiting.len() && state.threads < self.max_threads {
             let own = Arc::clone(self);
             let thread = thread::Builder::new().name("passwords".to_owned());
             match thread.spawn(move || own.serve()) {
@@ -90,15 +91,15 @@ impl PasswordThreads {
         loop {
             if let Some(job) = state.next() {
                 drop(state);
-                // It has logged what was wrong, and the next one is another client's.
+                // The panic hook has logged the panic, and other clients' jobs must still run.
                 let _ = catch_unwind(AssertUnwindSafe(job));
                 state = self.state.lock();
                 continue;
             }
             state.idle += 1;
-            let late = self.work.wait_for(&mut state, IDLE).timed_out();
+            let timed_out = self.work.wait_for(&mut state, IDLE_TIMEOUT).timed_out();
             state.idle -= 1;
-            if late && state.waiting.is_empty() {
+            if timed_out && state.waiting.is_empty() {
                 state.threads -= 1;
                 return;
             }
@@ -114,22 +115,22 @@ mod tests {
 
     #[test]
     fn a_client_with_many_checks_does_not_hold_up_another() {
-        let (tell, told) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         let mut state = State::default();
         for client in [1, 1, 1, 1, 2, 3] {
-            let tell = tell.clone();
-            let job = Box::new(move || tell.send(client).unwrap());
+            let sender = sender.clone();
+            let job = Box::new(move || sender.send(client).unwrap());
             state.waiting.push_back((IpAddr::from([192, 0, 2, client]), job));
         }
         while let Some(job) = state.next() {
             job();
         }
-        assert_eq!(told.try_iter().collect::<Vec<u8>>(), [1, 2, 1, 3, 1, 1]);
+        assert_eq!(receiver.try_iter().collect::<Vec<u8>>(), [1, 2, 1, 3, 1, 1]);
     }
 
     #[test]
-    fn few_run_few_wait_and_one_that_panics_does_no_harm() {
-        let threads = Arc::new(PasswordThreads { most: 2, ..PasswordThreads::default() });
+    fn threads_and_queue_are_bounded_and_survive_a_panic() {
+        let threads = Arc::new(PasswordThreads { max_threads: 2, ..PasswordThreads::default() });
         let (begin, begun) = mpsc::channel();
         let (go_on, wait) = mpsc::channel::<()>();
         let wait = Arc::new(Mutex::new(wait));
@@ -147,17 +148,20 @@ mod tests {
             begun.recv().unwrap();
         }
         let (done, all_done) = mpsc::channel();
-        for n in 0..MOST_WAITING {
+        for n in 0..MAX_QUEUED {
             let done = done.clone();
-            assert!(threads.run(client(n / MOST_OF_CLIENT), move || done.send(n).unwrap()));
-            assert!(n + 1 < MOST_OF_CLIENT || !threads.run(client(0), || {}), "too many of one");
+            assert!(threads.run(client(n / MAX_QUEUED_PER_CLIENT), move || done.send(n).unwrap()));
+            assert!(
+                n + 1 < MAX_QUEUED_PER_CLIENT || !threads.run(client(0), || {}),
+                "too many of one"
+            );
         }
         assert!(!threads.run(client(9), || {}), "too many wait");
         assert!(all_done.try_recv().is_err(), "more than two run");
         drop(go_on);
-        let mut served: Vec<_> = all_done.iter().take(MOST_WAITING).collect();
+        let mut served: Vec<_> = all_done.iter().take(MAX_QUEUED).collect();
         served.sort_unstable();
-        assert!(served.into_iter().eq(0..MOST_WAITING));
+        assert!(served.into_iter().eq(0..MAX_QUEUED));
         assert_eq!(threads.state.lock().threads, 2);
     }
 }

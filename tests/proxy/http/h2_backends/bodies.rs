@@ -168,3 +168,29 @@ async fn slow_clients_hold_up_nobody_and_no_memory() {
     // The windows of 20 streams, and what the kernel holds for 20 clients.
     assert!(before < 20 * (8 << 20), "{before} bytes were taken for clients that take none");
 }
+
+#[tokio::test]
+async fn http2_trailers_pass_after_a_body_with_a_content_length() {
+    let backend = H2Backend::start(Builder::new(), |request, mut reply| async move {
+        let mut body = request.into_body();
+        while body.data().await.is_some() {}
+        let trailers = body.trailers().await.unwrap().unwrap_or_default();
+        let head = Response::builder().header("content-length", "5").body(()).unwrap();
+        let mut response = reply.send_response(head, false).unwrap();
+        response.send_data("hello".into(), false).unwrap();
+        response.send_trailers(trailers).unwrap();
+    })
+    .await;
+    let proxy = Proxy::of(h2_plan(&[backend.address])).await;
+    let mut client = crate::http::http2::H2Client::of(&proxy).await;
+    let request = Request::post("http://a/").header("content-length", "5").body(()).unwrap();
+    let (response, mut body) = client.begin(request).await;
+    let mut trailers = HeaderMap::new();
+    trailers.insert("x-checksum", "abc".parse().unwrap());
+    body.send_data("hello".into(), false).unwrap();
+    body.send_trailers(trailers.clone()).unwrap();
+    let (head, mut body) = timeout(SOON, response).await.unwrap().unwrap().into_parts();
+    assert_eq!(head.headers["content-length"], "5");
+    while timeout(SOON, body.data()).await.unwrap().is_some() {}
+    assert_eq!(body.trailers().await.unwrap(), Some(trailers));
+}

@@ -25,7 +25,7 @@ async fn client(proxy: &Proxy) -> H2Client {
 /// What a backend sends that takes the offer in `head`.
 fn switch(head: &str) -> String {
     let key = head.split("Sec-WebSocket-Key: ").nth(1).and_then(|rest| rest.lines().next());
-    let accept = websocket::accept(key.expect("a key"));
+    let accept = websocket::accept(key.expect("a key").as_bytes());
     format!(
         "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
          Sec-WebSocket-Accept: {accept}\r\nSec-WebSocket-Protocol: chat\r\n\r\n"

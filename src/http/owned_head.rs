@@ -1,0 +1,169 @@
+//! A request head that outlives the buffer it was parsed from.
+
+use super::header_list::{ENTRY_PREFIX, Fields, HeaderList};
+use super::message::{Field, Framing, RequestHead, Version};
+use super::sink::FieldSink as _;
+
+/// Requests with at most this many headers are borrowed without an allocation.
+const INLINE_FIELDS: usize = 32;
+
+/// The strings at the start of the name buffer, in order.
+#[derive(Clone, Copy)]
+enum Part {
+    RequestId,
+    ForwardedHost,
+    Method,
+    Host,
+    Path,
+    Query,
+}
+
+/// The head of a request as the client sent it. Edits for the backend are never applied to it.
+#[derive(Debug)]
+pub struct OwnedRequestHead {
+    /// Its name buffer starts with the [`Part`]s, which saves an allocation per request.
+    storage: HeaderList,
+    /// The end offset of each [`Part`].
+    ends: [u32; 6],
+    has_query: bool,
+    upgrade: Option<Box<[u8]>>,
+    /// The client's HTTP version.
+    pub version: Version,
+    /// How the body is delimited.
+    pub body: Framing,
+    keep_alive: bool,
+    expects_continue: bool,
+    is_grpc: bool,
+}
+
+impl OwnedRequestHead {
+    /// Copies `head`, along with the request's ID and the host that a trusted proxy reported.
+    pub fn new(head: &RequestHead<'_>, request_id: &str, forwarded_host: Option<&str>) -> Self {
+        let (forwarded_host, query) = (forwarded_host.unwrap_or(""), head.query.unwrap_or(""));
+        let parts = [request_id, forwarded_host, head.method, head.host, head.path, query];
+        let (mut names, mut values) = (parts.iter().map(|part| part.len()).sum(), 0);
+        for field in head.fields {
+            names += field.name.len();
+            values += ENTRY_PREFIX + field.value.len();
+        }
+        let mut storage =
+            HeaderList { names: String::with_capacity(names), values: Vec::with_capacity(values) };
+        let ends = parts.map(|part| {
+            storage.names.push_str(part);
+            storage.names.len() as u32
+        });
+        storage.add_all(head.fields.iter().copied());
+        OwnedRequestHead {
+            storage,
+            ends,
+            has_query: head.query.is_some(),
+            upgrade: head.upgrade.map(Box::from),
+            version: head.version,
+            body: head.body,
+            keep_alive: head.keep_alive,
+            expects_continue: head.expects_continue,
+            is_grpc: head.is_grpc,
+        }
+    }
+
+    /// The ID of the request.
+    pub fn request_id(&self) -> &str {
+        self.part(Part::RequestId)
+    }
+
+    /// The host that a trusted proxy reported.
+    pub fn forwarded_host(&self) -> Option<&str> {
+        Some(self.part(Part::ForwardedHost)).filter(|host| !host.is_empty())
+    }
+
+    /// See [`RequestHead::method`]. It is empty if the request could not be parsed that far.
+    pub fn method(&self) -> &str {
+        self.part(Part::Method)
+    }
+
+    /// See [`RequestHead::host`].
+    pub fn host(&self) -> &str {
+        self.part(Part::Host)
+    }
+
+    /// See [`RequestHead::path`].
+    pub fn path(&self) -> &str {
+        self.part(Part::Path)
+    }
+
+    /// See [`RequestHead::query`].
+    pub fn query(&self) -> Option<&str> {
+        self.has_query.then(|| self.part(Part::Query))
+    }
+
+    /// The headers, in order.
+    pub fn fields(&self) -> Fields<'_> {
+        Fields { names: &self.storage.names[self.names_start()..], values: &self.storage.values }
+    }
+
+    /// Calls `inspect` with the borrowed form of the head.
+    pub fn with_head<T>(&self, inspect: impl FnOnce(&RequestHead<'_>) -> T) -> T {
+        let mut inline = [httparse::EMPTY_HEADER; INLINE_FIELDS];
+        let mut fields = self.fields();
+        let mut count = 0;
+        for (slot, field) in inline.iter_mut().zip(&mut fields) {
+            *slot = field;
+            count += 1;
+        }
+        let spilled: Option<Vec<Field<'_>>> = fields.next().map(|_| self.fields().collect());
+        inspect(&RequestHead {
+            method: self.method(),
+            path: self.path(),
+            query: self.query(),
+            host: self.host(),
+            version: self.version,
+            fields: spilled.as_deref().unwrap_or(&inline[..count]),
+            body: self.body,
+            keep_alive: self.keep_alive,
+            expects_continue: self.expects_continue,
+            upgrade: self.upgrade.as_deref(),
+            is_grpc: self.is_grpc,
+            length: self.storage.names.len() + self.storage.values.len(),
+        })
+    }
+
+    /// Frees the header values, for a request whose response may stream for hours.
+    pub fn release_fields(&mut self) {
+        self.storage.values = Vec::new();
+    }
+
+    fn names_start(&self) -> usize {
+        self.ends[Part::Query as usize] as usize
+    }
+
+    fn part(&self, part: Part) -> &str {
+        let index = part as usize;
+        let start = index.checked_sub(1).map_or(0, |before| self.ends[before]);
+        &self.storage.names[start as usize..self.ends[index] as usize]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::head::{FieldSpace, HeadLimits};
+    use super::super::request::parse_request;
+    use super::*;
+
+    #[test]
+    fn the_borrowed_form_equals_the_parsed_head() {
+        for extra in [0, INLINE_FIELDS - 3, INLINE_FIELDS - 2, 90] {
+            let text = format!(
+                "GET /a?b HTTP/1.1\r\nHost: c\r\nConnection: upgrade\r\nUpgrade: d\r\n{}\r\n",
+                "X-e: f\r\n".repeat(extra)
+            );
+            let mut space = FieldSpace::new();
+            let head = parse_request(text.as_bytes(), &mut space, &HeadLimits::default());
+            let head = head.unwrap().unwrap();
+            let owned = OwnedRequestHead::new(&head, "7", Some("g"));
+            assert_eq!((owned.request_id(), owned.forwarded_host()), ("7", Some("g")));
+            let copy = owned
+                .with_head(|copy| format!("{:?}", RequestHead { length: head.length, ..*copy }));
+            assert_eq!(copy, format!("{head:?}"));
+        }
+    }
+}

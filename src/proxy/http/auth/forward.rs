@@ -1,0 +1,271 @@
+//! Forward auth: sends a subrequest to the auth service and reads its decision.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Instant;
+
+use tokio::time::timeout_at;
+
+use crate::http::body::Frame;
+use crate::http::forward::{copy_fields, has_conditions};
+use crate::http::head::HeadLimits;
+use crate::http::header_list::HeaderList;
+use crate::http::message::{Framing, ResponseHead};
+use crate::http::sink::HeadSink;
+use crate::net::body::BodyTransfer;
+use crate::proxy::auth_plan::ForwardPlan;
+use crate::proxy::http::error::{ProxyError, RequestReason};
+use crate::proxy::http::fetch::{
+    Attempt, BodyEnd, Caller, CallerIo, Connections, FetchRequest, Received, RetryPolicy, fetch,
+};
+use crate::proxy::http::reply::BufferedResponse;
+use crate::proxy::http::request::Request;
+use crate::proxy::http::route::Route;
+use crate::proxy::http::rule::HttpRule;
+use crate::proxy::http::stream::{BodyError, BodyReader, BodyRules, OutgoingHead};
+use crate::proxy::http::timeouts::Timeouts;
+use crate::proxy::http::timer::Timer;
+use crate::proxy::outcome::Reason;
+use crate::proxy::worker_context::WorkerContext;
+use crate::upstream::{Choice, Owner, Pool, PrivateConnections, PrivateScope};
+
+/// Maximum size of a response body. A denial with a larger one reaches the client without it.
+const MAX_BODY: u64 = 64 * 1024;
+/// A subrequest has no side effects, so it can go to another instance if one fails.
+const RETRY_POLICY: RetryPolicy<'static> = RetryPolicy::Failover { max_backends: 3 };
+
+/// The decision of an auth service.
+pub(in crate::proxy::http) enum Decision {
+    Allow {
+        backend_fields: HeaderList,
+        client_fields: HeaderList,
+        user: Option<String>,
+    },
+    /// The client gets this response.
+    Deny(Box<BufferedResponse>),
+}
+
+/// A request that the auth service is to evaluate.
+#[derive(Clone, Copy)]
+pub(in crate::proxy::http) struct AuthRequest<'a> {
+    pub(in crate::proxy::http) plan: &'a ForwardPlan,
+    pub(in crate::proxy::http) request: &'a Request,
+    pub(in crate::proxy::http) route: &'a Route,
+    pub(in crate::proxy::http) rule: &'a HttpRule,
+    pub(in crate::proxy::http) worker: &'a WorkerContext,
+    /// The private connections of the client's connection.
+    pub(in crate::proxy::http) private: &'a PrivateConnections,
+}
+
+impl<'a> AuthRequest<'a> {
+    /// Gets the decision from an instance in `pool`, by `deadline`.
+    pub(in crate::proxy::http) async fn send(
+        self,
+        pool: &Arc<Pool>,
+        timer: &'a mut Timer,
+        deadline: Instant,
+    ) -> Result<Decision, ProxyError> {
+        let has_login = self.request.sends_login(self.route, |out| self.write_head(out, false));
+        let scope = self.private.scope_for(self.owner(), has_login, || std::iter::once(pool));
+        let mut subrequest =
+            Subrequest { auth: self, timer, scope, is_unconditional: false, decision: None };
+        let decided = timeout_at(deadline.into(), subrequest.decide(pool)).await;
+        let decided = decided.unwrap_or(Err(RequestReason::AuthTimeout));
+        decided.map_err(|reason| ProxyError::upstream(503, reason))
+    }
+
+    fn write_head(&self, out: &mut impl HeadSink, is_unconditional: bool) {
+        let reserved = self.rule.identity_headers.names();
+        self.request.write_auth_head(out, (self.route, self.plan), reserved, is_unconditional);
+    }
+
+    fn owner(&self) -> Owner {
+        Owner { client: self.request.client.ip(), is_auth_service: true }
+    }
+}
+
+/// The [`Caller`] for an auth service.
+struct Subrequest<'a> {
+    auth: AuthRequest<'a>,
+    timer: &'a mut Timer,
+    scope: Option<Box<PrivateScope>>,
+    is_unconditional: bool,
+    decision: Option<Decision>,
+}
+
+/// The rest of the auth service's response.
+enum Body {
+    Wanted { reader: BodyReader, ends_with_connection: bool },
+    Unwanted,
+}
+
+impl Subrequest<'_> {
+    async fn decide(&mut self, pool: &Arc<Pool>) -> Result<Decision, RequestReason> {
+        let decision = self.fetch_decision(pool).await?;
+        // The client's conditions are about the backend's resource, not about this response.
+        if let Decision::Deny(denial) = &decision
+            && matches!(denial.cause.status, 304 | 412 | 416)
+            && self.auth.request.head.with_head(has_conditions)
+        {
+            self.is_unconditional = true;
+            return self.fetch_decision(pool).await;
+        }
+        Ok(decision)
+    }
+
+    async fn fetch_decision(&mut self, pool: &Arc<Pool>) -> Result<Decision, RequestReason> {
+        let Err(error) = fetch(pool, self, RETRY_POLICY).await else {
+            return self.decision.take().ok_or(RequestReason::AuthBadResponse);
+        };
+        Err(match error.reason {
+            RequestReason::Connection(Reason::NoLocalPort) => error.reason,
+            RequestReason::Connection(Reason::AnswerTruncated) => RequestReason::AuthBadResponse,
+            RequestReason::Connection(_) | RequestReason::NoResponse | RequestReason::Reloaded => {
+                RequestReason::AuthUnavailable
+            }
+            _ => RequestReason::AuthBadResponse,
+        })
+    }
+
+    fn read_decision(&self, head: &ResponseHead<'_>) -> Decision {
+        if !(200..300).contains(&head.status) {
+            return Decision::Deny(Box::new(BufferedResponse {
+                cause: ProxyError::client(head.status, RequestReason::AuthDenied),
+                phrase: head.reason.to_owned(),
+                fields: head.fields.iter().copied().collect(),
+                body: (head.body != Framing::None).then(Vec::new),
+            }));
+        }
+        let plan = self.auth.plan;
+        let copy = |names: &[String]| {
+            let mut fields = HeaderList::default();
+            copy_fields(&mut fields, head.fields, names);
+            fields
+        };
+        let user = plan.user_header.as_ref().and_then(|name| {
+            let field = head.fields.iter().find(|field| field.name.eq_ignore_ascii_case(name))?;
+            Some(String::from_utf8_lossy(field.value).into_owned())
+        });
+        let (backend_fields, client_fields) =
+            (copy(&plan.backend_headers), copy(&plan.client_headers));
+        Decision::Allow { backend_fields, client_fields, user }
+    }
+
+    /// Stores `frame` as part of a denial. Returns `false` if the body is too large to keep.
+    fn append(&mut self, frame: Frame<'_>) -> bool {
+        let Some(Decision::Deny(denial)) = &mut self.decision else { return true };
+        let Some(body) = &mut denial.body else { return true };
+        body.extend_from_slice(frame.data);
+        let fits = body.len() as u64 <= MAX_BODY;
+        if !fits {
+            // Part of a page would be worse than none.
+            *body = Vec::new();
+        }
+        fits
+    }
+}
+
+impl Caller for Subrequest<'_> {
+    type Body = Body;
+
+    fn request(&self) -> FetchRequest<'_> {
+        FetchRequest {
+            worker: self.auth.worker,
+            connections: Connections {
+                may_reuse: true,
+                keeps_alive: true,
+                scope: self.scope.as_deref(),
+                private: self.auth.private,
+                owner: self.auth.owner(),
+            },
+            timeouts: Timeouts::none(self.auth.request.started),
+            response_limits: HeadLimits::for_responses(self.auth.rule.options.max_header),
+            framing: Framing::None,
+            is_head: false,
+            is_repeatable: true,
+            awaits_continue: false,
+            upgrade: None,
+            grpc: None,
+        }
+    }
+
+    fn method(&self) -> &str {
+        "GET"
+    }
+
+    fn io(&mut self) -> CallerIo<'_> {
+        CallerIo { timer: self.timer, client: None, body: None }
+    }
+
+    fn write_head(&self, out: &mut OutgoingHead) {
+        self.auth.write_head(out, self.is_unconditional);
+    }
+
+    fn choice(&self, _: &Pool) -> Choice<'_> {
+        Choice::of(self.auth.request.client)
+    }
+
+    fn on_response(
+        &mut self,
+        cx: &mut Context<'_>,
+        Received { head, body: start, .. }: Received<'_, '_>,
+    ) -> Result<Option<Body>, RequestReason> {
+        if head.status == 101 {
+            return Err(RequestReason::UnsolicitedUpgrade);
+        }
+        self.decision = Some(self.read_decision(head));
+        let max_header = self.request().response_limits.head;
+        let rules = BodyRules { max_header, ..BodyRules::default() };
+        let Some(mut reader) = BodyReader::new(head.body, &start, rules) else { return Ok(None) };
+        // The body of an approval is read only to reuse the connection, so it must be short.
+        let is_short = reader.remaining().is_some_and(|length| length <= MAX_BODY);
+        if matches!(self.decision, Some(Decision::Allow { .. })) && !is_short {
+            return Ok(Some(Body::Unwanted));
+        }
+        let ends_with_connection = head.body == Framing::UntilClose;
+        match reader.read_start(cx, start, |_, frame| self.append(frame)) {
+            Ok(false) => Ok(Some(Body::Unwanted)),
+            Ok(true) if reader.has_ended() => Ok(None),
+            Ok(true) => Ok(Some(Body::Wanted { reader, ends_with_connection })),
+            Err(_) => Err(RequestReason::BadResponseChunk),
+        }
+    }
+
+    fn receive_body(
+        &mut self,
+        mut body: Body,
+        attempt: &mut Attempt<'_>,
+    ) -> impl Future<Output = Result<BodyEnd, ProxyError>> + Send {
+        let mut transfer = BodyTransfer::until_close();
+        poll_fn(move |cx| {
+            let Body::Wanted { reader, ends_with_connection } = &mut body else {
+                return Poll::Ready(Ok(BodyEnd::Abandoned));
+            };
+            while !reader.has_ended() {
+                let append = |_: &mut Context<'_>, frame: Frame<'_>| self.append(frame);
+                match ready!(reader.poll_frame(
+                    cx,
+                    &mut transfer,
+                    attempt.backend,
+                    usize::MAX,
+                    append
+                )) {
+                    Ok(true) => {}
+                    Ok(false) => return Poll::Ready(Ok(BodyEnd::Abandoned)),
+                    // The decision is in the head, so a close without `close_notify` is tolerated.
+                    Err(BodyError::Read) if *ends_with_connection => {
+                        return Poll::Ready(Ok(BodyEnd::Abandoned));
+                    }
+                    Err(_) => {
+                        return Poll::Ready(Err(ProxyError::upstream(
+                            502,
+                            Reason::AnswerTruncated,
+                        )));
+                    }
+                }
+            }
+            Poll::Ready(Ok(BodyEnd::Complete))
+        })
+    }
+}

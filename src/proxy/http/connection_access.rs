@@ -1,0 +1,76 @@
+//! Access checks that routing does not cover.
+//!
+//! A connection can outlast the settings under which it was accepted, so the checks of its
+//! addresses are repeated for every request. Authorization by client certificate normally happens
+//! when a backend is selected, so routes without a backend are checked here.
+
+use std::net::IpAddr;
+
+use crate::proxy::outcome::Reason;
+use crate::proxy::rule::{Rule, Snapshot};
+
+use super::error::ProxyError;
+use super::facts::ClientFacts;
+use super::request::Request;
+
+/// Rejects the request with a 403 if `rule` no longer admits the connection, or does not
+/// authorize the client for a redirect or fixed response.
+pub(super) fn enforce(
+    request: &mut Request,
+    facts: &ClientFacts,
+    rule: &Rule,
+    snapshot: &Snapshot,
+) {
+    let checked =
+        check_addresses(request, facts.connection.peer, facts.proxy.sender(), rule, snapshot)
+            .and_then(|()| check_local_response(request, facts, rule));
+    if let Err(reason) = checked {
+        request.rejection = Some(ProxyError::client(403, reason));
+    }
+}
+
+fn check_addresses(
+    request: &Request,
+    peer: IpAddr,
+    sender: Option<IpAddr>,
+    rule: &Rule,
+    snapshot: &Snapshot,
+) -> Result<(), Reason> {
+    let client = request.client.ip();
+    let forwarder = (peer != client).then_some(peer);
+    // A proxy need not be on the allow list, but it must not be banned or denied.
+    for proxy in sender.into_iter().chain(forwarder) {
+        if snapshot.bans.load().refuses(proxy) {
+            return Err(Reason::Banned);
+        }
+        if rule.access.denies(proxy) {
+            return Err(Reason::AccessDenied);
+        }
+    }
+    if let (Some(sender), Some(trusted)) = (sender, &rule.plan.proxy_from)
+        && !trusted.iter().any(|network| network.contains(&sender))
+    {
+        return Err(Reason::ProxyUntrusted);
+    }
+    if rule.access.allows(client) {
+        return Ok(());
+    }
+    // The client of a request that could not be parsed is unknown if a proxy sent it.
+    let from_proxy = || rule.http.as_ref().is_some_and(|http| http.trusts(client));
+    match request.rejection {
+        // Bans of the client are checked while the request is read, and take precedence.
+        Some(ProxyError { status: 403, .. }) => Ok(()),
+        Some(_) if request.route.is_none() && from_proxy() => Ok(()),
+        _ => Err(Reason::AccessDenied),
+    }
+}
+
+fn check_local_response(request: &Request, facts: &ClientFacts, rule: &Rule) -> Result<(), Reason> {
+    let route = request.route.as_ref().filter(|route| !route.forwards());
+    let Some(route) = route.filter(|_| request.rejection.is_none()) else { return Ok(()) };
+    let mut policies = rule.authorization.as_deref().into_iter().chain(&route.authorization);
+    match policies.all(|policy| policy.allows_any_backend(facts.identity.as_deref())) {
+        true => Ok(()),
+        false => Err(Reason::NotAuthorized),
+    }
+}

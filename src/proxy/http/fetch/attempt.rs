@@ -1,0 +1,378 @@
+//! One attempt: sends the request on a connection and hands the response to the caller.
+//!
+//! Both bodies can be in flight at the same time, because a response may start before the request
+//! has ended.
+
+use std::future::poll_fn;
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
+
+use crate::base::time;
+use crate::http::grpc::GrpcStatus;
+use crate::http::message::ResponseHead;
+use crate::proxy::http::bandwidth::ClientBandwidth;
+use crate::proxy::http::error::{ProxyError, RequestReason};
+use crate::proxy::http::stream::{
+    BodyStart, BodyWriter, Handled, OutgoingHead, Polled, poll_response,
+};
+use crate::proxy::outcome::Reason;
+
+use super::caller::{Attempt, BodyEnd, Caller, CallerIo, Event, Received};
+use super::report::ResponseTiming;
+use super::state::{AttemptError, Completed, Connection, Fetch, Reuse};
+use super::upload::{Upload, UploadError};
+
+/// A final head that the caller has accepted.
+struct Accepted<B> {
+    status: u16,
+    at: Instant,
+    reuse: Reuse,
+    finishes_upload: bool,
+    body: Option<B>,
+}
+
+/// The state of the wait for the head of the response.
+struct Wait {
+    last_activity: Instant,
+    /// Another backend may be tried if this one fails or is slow.
+    may_retry: bool,
+    /// The timer is set to `per_try_timeout` rather than `first_byte_timeout`.
+    has_attempt_timeout: bool,
+    has_interim: bool,
+    watches_client: bool,
+}
+
+impl<C: Caller> Fetch<'_, C> {
+    pub(super) async fn attempt(
+        &mut self,
+        connection: &mut Connection,
+    ) -> Result<Completed, AttemptError> {
+        let bandwidth = self.caller.bandwidth();
+        let is_resumed = connection.upload.has_sent_head;
+        // A resumed backend cannot get the part of the body that another attempt did not buffer.
+        let has_gap = is_resumed && !connection.upload.is_complete && self.is_body_lost;
+        let mut wait = self.prepare(connection);
+        let mut attempt = {
+            let Connection { backend, lease, upload, started, .. } = connection;
+            let (lease, bandwidth) = (&*lease, bandwidth.as_deref());
+            let [rule, route] = bandwidth.map_or([None; 2], ClientBandwidth::upload);
+            let body = self.caller.io().body.filter(|_| !(is_resumed && self.is_body_lost));
+            let upload = Upload::new(upload, body.as_deref(), [rule, route, lease.upload()]);
+            Attempt { backend, lease, started: *started, upload, bandwidth }
+        };
+        // The time that a client takes to send its body says nothing about the backend.
+        connection.is_timed = attempt.upload.is_complete() && !is_resumed && !self.is_internal();
+        if connection.is_timed {
+            attempt.lease.asked();
+        }
+        let (is_new, mut is_sent) = (!connection.is_reused && !is_resumed, false);
+        let accepted = poll_fn(|cx| {
+            if let Some(reason) = attempt.lease.cut_reason(|| attempt.started) {
+                return Poll::Ready(Err(AttemptError::Cut(reason)));
+            }
+            if !std::mem::replace(&mut is_sent, true) {
+                // A pooled connection was checked when it was taken from the pool.
+                if is_new && attempt.backend.has_spoken() {
+                    let error = AttemptError::bad_gateway(RequestReason::UnsolicitedResponse);
+                    return Poll::Ready(Err(error));
+                }
+                self.send_request(cx, &mut attempt);
+            }
+            self.poll_head(cx, &mut attempt, &mut wait)
+        });
+        let Accepted { status, at, reuse, finishes_upload, body } = accepted.await?;
+
+        let timing = ResponseTiming {
+            status,
+            at,
+            timed_since: connection.is_timed.then_some(connection.connected),
+            sent_at: (!attempt.upload.state.has_streamed).then_some(connection.connected),
+        };
+        let report = self.report_head(&attempt, &timing, connection.has_response);
+        // No retry follows, so the rest of the request body is not buffered.
+        attempt.upload.state.is_replayable = false;
+        let mut completed = Completed { reuse: Some(reuse), at };
+        let mut result = Ok(BodyEnd::Complete);
+        if let Some(body) = body {
+            // Boxed, because it is larger than everything before it, and most bodies arrive with
+            // their head.
+            result = Box::pin(self.caller.receive_body(body, &mut attempt)).await;
+            completed.at = time::now();
+        }
+        self.report_body(&attempt, &timing, report, result.err());
+        if result.map_err(AttemptError::Body)? == BodyEnd::Abandoned {
+            completed.reuse = None;
+        } else if finishes_upload {
+            Box::pin(self.finish_upload(&mut attempt)).await;
+            completed.at = time::now();
+        }
+        attempt.upload.state.is_complete &= !has_gap;
+        Ok(completed)
+    }
+
+    /// Sets up the upload and the timer for an attempt on `connection`.
+    fn prepare(&mut self, connection: &mut Connection) -> Wait {
+        let request = self.caller.request();
+        let (framing, timeouts) = (request.framing, request.timeouts);
+        // No other connection has the login of a private one, so a retry would only get a 401.
+        let has_login = connection.is_reused && request.connections.scope.is_some();
+        let plan = self.plan_with_attempts_left();
+        let plan = plan.filter(|plan| !has_login && plan.methods.contain(self.caller.method()));
+        let first_byte = timeouts.first_byte();
+        let attempt_timeout = plan.map(|plan| plan.per_try_timeout).filter(|timeout| {
+            !timeout.is_zero() && (first_byte.is_zero() || *timeout < first_byte)
+        });
+        let may_resend = self.plan().is_some() || connection.backend.is_shared();
+        connection.upload.is_replayable = may_resend && !self.is_body_lost;
+        let CallerIo { timer, body, .. } = self.caller.io();
+        if !connection.upload.has_sent_head {
+            let reader = body.map(|body| &mut body.reader);
+            connection.upload.writer = BodyWriter::new(&connection.backend, framing, reader, None);
+        }
+        timer.set(timeouts.due(connection.connected, attempt_timeout.unwrap_or(first_byte)));
+        Wait {
+            last_activity: connection.connected,
+            may_retry: plan.is_some(),
+            has_attempt_timeout: attempt_timeout.is_some(),
+            has_interim: false,
+            watches_client: true,
+        }
+    }
+
+    fn send_request(&mut self, cx: &mut Context<'_>, attempt: &mut Attempt<'_>) {
+        let head = (!attempt.upload.state.has_sent_head).then(|| {
+            let mut head = OutgoingHead::for_stream(attempt.backend);
+            self.caller.write_head(&mut head);
+            head
+        });
+        let body = self.caller.io().body.filter(|_| head.is_some() || !self.is_body_lost);
+        attempt.upload.start(cx, attempt.backend, head, body.as_deref());
+    }
+
+    /// Forwards the request body. Returns whether anything moved.
+    fn poll_upload(
+        &mut self,
+        cx: &mut Context<'_>,
+        attempt: &mut Attempt<'_>,
+    ) -> Result<bool, UploadError> {
+        let CallerIo { client: Some(client), body: Some(body), .. } = self.caller.io() else {
+            return Ok(false);
+        };
+        let result = attempt.upload.poll(cx, client, attempt.backend, body);
+        let progress = attempt.upload.take_progress(body);
+        self.caller.observe(Event::Uploaded(progress));
+        result
+    }
+
+    /// Forwards the request body until the head of the final response arrives.
+    fn poll_head(
+        &mut self,
+        cx: &mut Context<'_>,
+        attempt: &mut Attempt<'_>,
+        wait: &mut Wait,
+    ) -> Poll<Result<Accepted<C::Body>, AttemptError>> {
+        self.caller.observe(Event::Waiting { is_request_sent: attempt.upload.is_complete() });
+        match self.poll_upload(cx, attempt) {
+            Err(UploadError::ClientGone) => return Poll::Ready(Err(AttemptError::ClientGone)),
+            Err(UploadError::Invalid(error)) => {
+                return Poll::Ready(Err(AttemptError::Rejected(error)));
+            }
+            Ok(true) => self.restart_timer(wait),
+            Ok(false) => {}
+        }
+        // Interim responses must not accumulate for a client that does not read.
+        while !wait.has_interim
+            || self.caller.io().client.is_none_or(|client| client.poll_flush(cx).is_ready())
+        {
+            let request = self.caller.request();
+            let (is_head, limits) = (request.is_head, request.response_limits);
+            let progress = Progress {
+                is_paced: attempt.pacers().iter().any(Option::is_some),
+                is_request_sent: attempt.upload.is_complete(),
+                is_replayable: attempt.upload.state.is_replayable,
+                may_retry: wait.may_retry,
+            };
+            let polled = poll_response(cx, attempt.backend, is_head, &limits, |cx, head, body| {
+                self.handle_head(cx, head, body, progress)
+            });
+            let error = match polled {
+                Poll::Pending => break,
+                Poll::Ready(Ok(Polled::Partial)) => continue,
+                Poll::Ready(Ok(Polled::Head(Some(result)))) => return Poll::Ready(result),
+                Poll::Ready(Ok(Polled::Head(None))) => {
+                    wait.has_interim = true;
+                    self.restart_timer(wait);
+                    // An endless series of interim responses must not outlast the deadline.
+                    if self.has_expired() { break } else { continue }
+                }
+                Poll::Ready(Ok(Polled::Invalid(error))) => {
+                    AttemptError::bad_gateway(RequestReason::Head(error))
+                }
+                Poll::Ready(_) if wait.has_interim || attempt.backend.has_ahead() => {
+                    AttemptError::bad_gateway(Reason::AnswerTruncated)
+                }
+                Poll::Ready(Ok(Polled::Closed)) => classify_close(attempt),
+                Poll::Ready(Err(_)) => AttemptError::Closed,
+            };
+            return Poll::Ready(Err(error));
+        }
+        // This comes last, because sending an available response also detects a disconnection.
+        if wait.watches_client
+            && attempt.upload.is_complete()
+            && let Some(client) = self.caller.io().client
+            && let Poll::Ready(is_gone) = client.poll_gone(cx, wait.last_activity)
+        {
+            if is_gone {
+                return Poll::Ready(Err(AttemptError::ClientGone));
+            }
+            wait.watches_client = false;
+        }
+        self.poll_timeout(cx, attempt, wait).map(Err)
+    }
+
+    fn restart_timer(&mut self, wait: &mut Wait) {
+        wait.last_activity = time::now();
+        let timeout = match self.plan() {
+            Some(plan) if wait.has_attempt_timeout => plan.per_try_timeout,
+            _ => self.caller.request().timeouts.first_byte(),
+        };
+        self.set_timer(wait.last_activity, timeout);
+    }
+
+    fn set_timer(&mut self, from: Instant, timeout: Duration) {
+        let due = self.caller.request().timeouts.due(from, timeout);
+        self.caller.io().timer.set(due);
+    }
+
+    fn poll_timeout(
+        &mut self,
+        cx: &mut Context<'_>,
+        attempt: &Attempt<'_>,
+        wait: &mut Wait,
+    ) -> Poll<AttemptError> {
+        ready!(self.caller.io().timer.poll(cx));
+        let request = self.caller.request();
+        let (timeouts, awaits_client) = (request.timeouts, attempt.upload.awaits_client());
+        // A client that is waiting for a 100 response is waiting for the backend.
+        let is_client_late = awaits_client && !request.awaits_continue;
+        if request.grpc.is_some() && awaits_client {
+            // In an open gRPC stream either side may send next, so only the idle timeout applies.
+            self.set_timer(wait.last_activity, timeouts.idle());
+            ready!(self.caller.io().timer.poll(cx));
+        }
+        if wait.has_attempt_timeout && !self.has_expired() {
+            if attempt.upload.state.is_replayable && !is_client_late {
+                return Poll::Ready(AttemptError::Slow);
+            }
+            wait.has_attempt_timeout = false;
+            self.set_timer(wait.last_activity, timeouts.first_byte());
+            ready!(self.caller.io().timer.poll(cx));
+        }
+        let reason = |other: RequestReason| timeouts.reason(time::now(), other);
+        Poll::Ready(match is_client_late {
+            true => {
+                AttemptError::Rejected(ProxyError::client(408, reason(RequestReason::BodyTimeout)))
+            }
+            false => {
+                let reason = reason(RequestReason::FirstByteTimeout);
+                AttemptError::Backend(ProxyError::upstream(504, reason))
+            }
+        })
+    }
+
+    /// Passes a head to the caller, or leaves it unread for a retry. `None` is an interim response.
+    fn handle_head(
+        &mut self,
+        cx: &mut Context<'_>,
+        head: &ResponseHead<'_>,
+        body: BodyStart<'_>,
+        progress: Progress,
+    ) -> Handled<Option<Result<Accepted<C::Body>, AttemptError>>> {
+        if head.status < 200 && head.status != 101 {
+            self.caller.on_interim(cx, head);
+            return Handled::Consumed(None);
+        }
+        if let Some(error) = self.retryable_status(head, progress) {
+            return Handled::Unread(Some(Err(error)));
+        }
+        if let Some(call) = self.caller.request().grpc {
+            call.set_status_from(head.fields.iter().copied());
+        }
+        let Progress { is_paced, is_request_sent, .. } = progress;
+        let (reuse, at) = (self.reuse_after(head), time::now());
+        let finishes_upload = !is_request_sent && self.finishes_upload(reuse);
+        let received = Received { head, body, at, is_paced, is_request_sent, finishes_upload };
+        Handled::Consumed(Some(match self.caller.on_response(cx, received) {
+            Ok(body) => Ok(Accepted { status: head.status, at, reuse, finishes_upload, body }),
+            Err(reason) => Err(AttemptError::bad_gateway(reason)),
+        }))
+    }
+
+    /// The error for a response whose HTTP or gRPC status is retried.
+    fn retryable_status(
+        &self,
+        head: &ResponseHead<'_>,
+        progress: Progress,
+    ) -> Option<AttemptError> {
+        let plan = self.plan_with_attempts_left().filter(|_| progress.is_replayable)?;
+        let header = |name: &str| {
+            let field = head.fields.iter().find(|field| field.name.eq_ignore_ascii_case(name));
+            field.map(|field| field.value)
+        };
+        let grpc = self.caller.request().grpc.and_then(|_| GrpcStatus::by(head.fields));
+        if let Some(status) = grpc.filter(|status| plan.grpc.contains(status)) {
+            let pushback = header("grpc-retry-pushback-ms");
+            // Any value but a number forbids a retry (gRFC A6).
+            if pushback.is_none_or(|ms| !ms.is_empty() && ms.iter().all(u8::is_ascii_digit)) {
+                let has_retry_after = pushback.or_else(|| header("retry-after")).is_some();
+                let status = status.as_http();
+                return Some(AttemptError::RetryableStatus { status, has_retry_after, grpc });
+            }
+        }
+        (progress.may_retry && plan.is_failure(head.status)).then(|| {
+            let has_retry_after = header("retry-after").is_some();
+            AttemptError::RetryableStatus { status: head.status, has_retry_after, grpc: None }
+        })
+    }
+
+    /// Forwards the request body after an early response, until it ends, fails or stalls.
+    async fn finish_upload(&mut self, attempt: &mut Attempt<'_>) {
+        let timeout = self.caller.request().timeouts.first_byte();
+        self.set_timer(time::now(), timeout);
+        poll_fn(|cx| {
+            if let Some(client) = self.caller.io().client {
+                // A write error also shows when the body is read.
+                let _ = client.poll_flush(cx);
+            }
+            match self.poll_upload(cx, attempt) {
+                Ok(true) if attempt.upload.is_pending() => self.set_timer(time::now(), timeout),
+                Ok(false) if attempt.upload.is_pending() => {}
+                _ => return Poll::Ready(()),
+            }
+            self.caller.io().timer.poll(cx)
+        })
+        .await;
+    }
+}
+
+/// The state of an attempt when a head arrives.
+#[derive(Clone, Copy)]
+struct Progress {
+    is_paced: bool,
+    is_request_sent: bool,
+    is_replayable: bool,
+    may_retry: bool,
+}
+
+/// The error for a backend that closed without sending anything.
+fn classify_close(attempt: &Attempt<'_>) -> AttemptError {
+    let state = &attempt.upload.state;
+    let written = usize::try_from(state.writer.written()).unwrap_or(usize::MAX);
+    if !state.is_replayable || !attempt.backend.was_unheard(written) {
+        AttemptError::Closed
+    } else if attempt.backend.was_turned_away() {
+        AttemptError::RefusedStream
+    } else {
+        AttemptError::StaleConnection
+    }
+}

@@ -1,0 +1,229 @@
+//! The interface between [`fetch`](super::fetch) and the code that needs a response.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::task::Context;
+use std::time::Instant;
+
+use crate::base::{Endpoint, Identity};
+use crate::http::head::HeadLimits;
+use crate::http::message::{Framing, ResponseHead};
+use crate::http::upgrade::Offer;
+use crate::net::{HeaderVersion, MessageStream};
+use crate::proxy::http::bandwidth::ClientBandwidth;
+use crate::proxy::http::error::{ProxyError, RequestReason};
+use crate::proxy::http::grpc_call::GrpcCall;
+use crate::proxy::http::stream::{BodyStart, OutgoingHead, RequestBody};
+use crate::proxy::http::timeouts::Timeouts;
+use crate::proxy::http::timer::Timer;
+use crate::proxy::retry_counts::RetryResult;
+use crate::proxy::worker_context::WorkerContext;
+use crate::traffic::{Authorization, Destination, Pacer, Permission};
+use crate::upstream::{
+    Choice, DialError, Lease, Owner, Pool, PrivateConnections, PrivateScope, Reached,
+};
+
+use super::upload::Upload;
+
+/// Supplies a request and consumes its response. The defaults suit a request without a client.
+pub(in crate::proxy::http) trait Caller: Send + Sync {
+    /// The state for reading the rest of an accepted response.
+    type Body: Send;
+
+    /// The current properties of the request. This is called often and must be cheap.
+    fn request(&self) -> FetchRequest<'_>;
+
+    fn method(&self) -> &str;
+
+    fn io(&mut self) -> CallerIo<'_>;
+
+    /// Encodes the head of the request. This is called once per attempt.
+    fn write_head(&self, out: &mut OutgoingHead);
+
+    /// How `pool` should choose a backend for this request.
+    fn choice(&self, pool: &Pool) -> Choice<'_>;
+
+    /// Consumes the head of the final response. Returns the state for [`Caller::receive_body`], or
+    /// `None` if the response is complete.
+    ///
+    /// # Errors
+    /// The response is unusable. This counts as a 502 from the backend and can be retried.
+    fn on_response(
+        &mut self,
+        cx: &mut Context<'_>,
+        response: Received<'_, '_>,
+    ) -> Result<Option<Self::Body>, RequestReason>;
+
+    /// Reads the rest of the response.
+    fn receive_body(
+        &mut self,
+        body: Self::Body,
+        attempt: &mut Attempt<'_>,
+    ) -> impl Future<Output = Result<BodyEnd, ProxyError>> + Send;
+
+    /// Consumes a 1xx response other than 101.
+    fn on_interim(&mut self, _: &mut Context<'_>, _: &ResponseHead<'_>) {}
+
+    /// Reports progress, for logs and metrics.
+    fn observe(&mut self, _: Event<'_>) {}
+
+    /// The client, whose disconnection cancels the request.
+    fn client(&self) -> Option<&MessageStream> {
+        None
+    }
+
+    fn bandwidth(&self) -> Option<Arc<ClientBandwidth>> {
+        None
+    }
+
+    /// Which backends the request may use.
+    fn backend_policy(&self) -> BackendPolicy<'_> {
+        BackendPolicy::default()
+    }
+
+    /// The PROXY protocol header for a new connection.
+    fn proxy_header(&self, _: HeaderVersion) -> Vec<u8> {
+        Vec::new()
+    }
+
+    /// Another pool to use when none of the pools in `tried` has a connection.
+    fn fallback_pool(&self, _tried: &[Arc<Pool>]) -> Option<Arc<Pool>> {
+        None
+    }
+
+    /// The number of backends in the pool and its fallbacks.
+    fn backend_count(&self, pool: &Pool) -> usize {
+        pool.members().len()
+    }
+
+    /// The pool to continue with after a reload replaced the one in which the request was queued.
+    fn follow_reload(&mut self) -> Option<Arc<Pool>> {
+        None
+    }
+}
+
+/// The properties of a request that affect how it is sent.
+#[derive(Clone, Copy)]
+pub(in crate::proxy::http) struct FetchRequest<'a> {
+    pub(in crate::proxy::http) worker: &'a WorkerContext,
+    pub(in crate::proxy::http) connections: Connections<'a>,
+    pub(in crate::proxy::http) timeouts: Timeouts,
+    pub(in crate::proxy::http) response_limits: HeadLimits,
+    pub(in crate::proxy::http) framing: Framing,
+    pub(in crate::proxy::http) is_head: bool,
+    /// The method is idempotent and the whole body was received, so it can be sent twice.
+    pub(in crate::proxy::http) is_repeatable: bool,
+    /// The client is waiting for a 100 response before it sends the body.
+    pub(in crate::proxy::http) awaits_continue: bool,
+    pub(in crate::proxy::http) upgrade: Option<&'a Offer>,
+    pub(in crate::proxy::http) grpc: Option<&'a GrpcCall>,
+}
+
+/// Which connections a request may use. See [`crate::http::connection_auth`] for private ones.
+#[derive(Clone, Copy)]
+pub(in crate::proxy::http) struct Connections<'a> {
+    /// The request may use the worker's pooled connections.
+    pub(in crate::proxy::http) may_reuse: bool,
+    /// The request asks the backend to keep the connection open.
+    pub(in crate::proxy::http) keeps_alive: bool,
+    /// Set if the request starts or continues a connection-bound login.
+    pub(in crate::proxy::http) scope: Option<&'a PrivateScope>,
+    /// Where a connection is stored if its response starts such a login.
+    pub(in crate::proxy::http) private: &'a PrivateConnections,
+    pub(in crate::proxy::http) owner: Owner,
+}
+
+/// The caller's state that an attempt changes.
+pub(in crate::proxy::http) struct CallerIo<'a> {
+    pub(in crate::proxy::http) timer: &'a mut Timer,
+    pub(in crate::proxy::http) client: Option<&'a mut MessageStream>,
+    /// The request body, which is read from `client`.
+    pub(in crate::proxy::http) body: Option<&'a mut RequestBody>,
+}
+
+/// The head of a final response.
+pub(in crate::proxy::http) struct Received<'a, 'b> {
+    pub(in crate::proxy::http) head: &'a ResponseHead<'a>,
+    pub(in crate::proxy::http) body: BodyStart<'b>,
+    pub(in crate::proxy::http) at: Instant,
+    /// A bandwidth limit applies, so the body must be read through [`Attempt::pacers`].
+    pub(in crate::proxy::http) is_paced: bool,
+    /// The backend has the whole request.
+    pub(in crate::proxy::http) is_request_sent: bool,
+    /// The rest of the request body will be forwarded after this response.
+    pub(in crate::proxy::http) finishes_upload: bool,
+}
+
+/// The backend side of the attempt in progress.
+pub(in crate::proxy::http) struct Attempt<'a> {
+    pub(in crate::proxy::http) backend: &'a mut MessageStream,
+    pub(in crate::proxy::http) lease: &'a Lease,
+    /// When the backend was selected.
+    pub(in crate::proxy::http) started: Instant,
+    pub(in crate::proxy::http) upload: Upload<'a>,
+    pub(in crate::proxy::http) bandwidth: Option<&'a ClientBandwidth>,
+}
+
+impl<'a> Attempt<'a> {
+    /// The bandwidth limits on the response body: the rule's, the route's and the backend's.
+    pub(in crate::proxy::http) fn pacers(&self) -> [Option<&'a Pacer>; 3] {
+        let [rule, route] = self.bandwidth.map_or([None; 2], ClientBandwidth::download);
+        [rule, route, self.lease.download()]
+    }
+}
+
+/// How [`Caller::receive_body`] left the connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::proxy::http) enum BodyEnd {
+    /// The whole response was read.
+    Complete,
+    /// The rest was not wanted, or the connection became a tunnel. It cannot be reused.
+    Abandoned,
+}
+
+/// A step of a fetch.
+pub(in crate::proxy::http) enum Event<'a> {
+    Connected {
+        pool: &'a Pool,
+        reached: &'a Reached,
+    },
+    ConnectFailed(&'a DialError),
+    /// The attempt is waiting for the response.
+    Waiting {
+        is_request_sent: bool,
+    },
+    /// This many more bytes of the request body were sent.
+    Uploaded(u64),
+    /// An attempt or a backoff ended.
+    AttemptEnded,
+    /// Part of the request body was sent without being buffered, and the rest will not be read.
+    BodyAbandoned,
+    /// The fetch returned to a parked response.
+    Resumed {
+        pool: &'a Pool,
+        lease: &'a Lease,
+    },
+    Retried(RetryResult),
+}
+
+/// Restricts the backends by the identity in the client's certificate.
+#[derive(Clone, Copy, Default)]
+pub(in crate::proxy::http) struct BackendPolicy<'a> {
+    /// The rule's and the route's policies. All of them must allow a backend.
+    pub(in crate::proxy::http) authorizations: [Option<&'a Authorization>; 2],
+    pub(in crate::proxy::http) identity: Option<&'a Identity>,
+    pub(in crate::proxy::http) route: Option<&'a str>,
+}
+
+impl BackendPolicy<'_> {
+    pub(super) fn is_restrictive(&self) -> bool {
+        self.authorizations.iter().any(Option::is_some)
+    }
+
+    pub(super) fn allows(&self, name: &Endpoint, address: SocketAddr) -> bool {
+        let destination = Destination { name, address, route: self.route };
+        self.authorizations.iter().flatten().all(|authorization| {
+            authorization.judge(self.identity, destination).permission == Permission::Allow
+        })
+    }
+}

@@ -1,0 +1,188 @@
+//! Reports the result of each attempt to its backend's health, latency and circuit breaker.
+
+use std::time::{Duration, Instant};
+
+use crate::base::time;
+use crate::http::grpc::GrpcStatus;
+use crate::proxy::http::error::ProxyError;
+use crate::proxy::outcome::{Reason, Side};
+use crate::proxy::retry_counts::RetryResult;
+use crate::upstream::BackendProtocol;
+
+use super::caller::{Attempt, Caller, Event};
+use super::state::{AttemptError, Connection, Fetch, RetryPolicy};
+
+/// The status of an accepted response, and the times from which its latency is measured.
+pub(super) struct ResponseTiming {
+    pub(super) status: u16,
+    /// When the head arrived.
+    pub(super) at: Instant,
+    /// When the request was sent, if the attempt counts toward adaptive concurrency.
+    pub(super) timed_since: Option<Instant>,
+    /// When the request was sent, if none of its body was streamed afterwards.
+    pub(super) sent_at: Option<Instant>,
+}
+
+/// What was reported when the head arrived.
+#[derive(Clone, Copy)]
+pub(super) enum HeadReport {
+    Success,
+    Failure,
+    /// Nothing yet: the result of a gRPC call is in its trailers.
+    Deferred,
+}
+
+impl<C: Caller> Fetch<'_, C> {
+    /// Counts the request toward the pool's retry budget. Without retries, only refused HTTP/2
+    /// streams use the budget.
+    pub(super) fn count_request(&self) {
+        let uses_budget = match self.policy {
+            RetryPolicy::Never => self.pool.plan().protocol != BackendProtocol::Http1,
+            RetryPolicy::Configured(_) => true,
+            RetryPolicy::Failover { .. } => false,
+        };
+        if uses_budget {
+            let request = self.caller.request();
+            self.pool.retry_budget().count_request(request.worker.index, request.timeouts.started);
+        }
+    }
+
+    /// Reports an accepted head. `was_parked` is set if its latency was reported when it was parked.
+    pub(super) fn report_head(
+        &mut self,
+        attempt: &Attempt<'_>,
+        timing: &ResponseTiming,
+        was_parked: bool,
+    ) -> HeadReport {
+        if self.is_internal() {
+            return HeadReport::Success;
+        }
+        // A circuit breaker's probe has to end, and a stream may not, so its head is enough.
+        let is_deferred = self.caller.request().grpc.is_some_and(|call| call.status().is_none())
+            && timing.status == 200
+            && !attempt.lease.is_probe();
+        if is_deferred {
+            if !was_parked {
+                attempt.lease.answering(timing.at, timing.timed_since);
+            }
+            self.release_parked();
+            return HeadReport::Deferred;
+        }
+        if !was_parked {
+            attempt.lease.answered(self.health_status(timing), timing.at, timing.timed_since);
+        }
+        self.report_response(attempt, timing)
+    }
+
+    /// Reports the end of an accepted response, which failed with `error` if that is set.
+    pub(super) fn report_body(
+        &mut self,
+        attempt: &Attempt<'_>,
+        timing: &ResponseTiming,
+        report: HeadReport,
+        error: Option<ProxyError>,
+    ) {
+        let backend_error = error.filter(|error| error.side == Side::Upstream);
+        match (report, backend_error) {
+            (_, None) if self.is_internal() => attempt.lease.report(Ok(())),
+            // `report_failure` follows.
+            _ if self.is_internal() => {}
+            (HeadReport::Deferred, _) => {
+                let call = self.caller.request().grpc.filter(|call| call.status().is_none());
+                if let Some(call) = call.filter(|_| backend_error.is_some()) {
+                    call.set_status(GrpcStatus::Unavailable);
+                }
+                attempt.lease.answer_ended(self.health_status(timing));
+                self.report_response(attempt, timing);
+            }
+            (_, Some(error)) => {
+                let response = (timing.status, matches!(report, HeadReport::Failure));
+                let sent = self.sent(attempt.started);
+                attempt.lease.report_cut_answer(sent, response, &error.reason.label());
+            }
+            (_, None) => {}
+        }
+    }
+
+    /// Reports an attempt that produced no response for the caller.
+    pub(super) fn report_failure(&self, error: &AttemptError, connection: &Connection) {
+        let (lease, sent) = (&connection.lease, self.sent(connection.started));
+        if self.is_internal() {
+            // A pooled connection may have been closed just before it was used.
+            if !connection.is_reused {
+                lease.report(Err(&ProxyError::from(*error).reason.label()));
+            }
+            return;
+        }
+        let was_abandoned = error.is_timeout() || matches!(error, AttemptError::ClientGone);
+        match (error, connection.is_timed.then_some(connection.connected)) {
+            (AttemptError::RetryableStatus { status, .. }, since) => {
+                lease.answered(*status, time::now(), since);
+            }
+            (_, Some(since)) => {
+                lease.unanswered(since, was_abandoned || matches!(error, AttemptError::Slow));
+            }
+            (_, None) => {}
+        }
+        // Most gRPC clients cancel a call themselves when its deadline passes.
+        let request = self.caller.request();
+        let elapsed = time::now().saturating_duration_since(request.timeouts.started);
+        if let Some(grpc) = request.grpc.filter(|grpc| grpc.call.has_run_out(elapsed))
+            && was_abandoned
+        {
+            if grpc.call.is_patient() {
+                lease.report_request(sent, Err(&Reason::GrpcTimeout.label()));
+            }
+            return;
+        }
+        let backend = &connection.backend;
+        match error {
+            AttemptError::Backend(error) => {
+                lease.report_request(sent, Err(&error.reason.label()));
+            }
+            AttemptError::ClientGone => lease.count_given_up(sent),
+            // An HTTP/2 backend announces an orderly close, so any other close is a failure.
+            AttemptError::Closed | AttemptError::StaleConnection => {
+                let is_failure = match backend.is_shared() {
+                    true if matches!(error, AttemptError::StaleConnection) => false,
+                    true => !connection.is_reused || !backend.was_unheard(0),
+                    false => !connection.is_reused,
+                };
+                if is_failure {
+                    lease.report_request(sent, Err(&"connection closed without a response"));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Identifies a request that started at `started` in the backend's counters.
+    pub(super) fn sent(&self, started: Instant) -> (usize, Instant) {
+        (self.caller.request().worker.index, started)
+    }
+
+    fn report_response(&mut self, attempt: &Attempt<'_>, timing: &ResponseTiming) -> HeadReport {
+        let (status, sent) = (self.health_status(timing), self.sent(attempt.started));
+        let latency =
+            timing.sent_at.map_or(Duration::ZERO, |sent| timing.at.saturating_duration_since(sent));
+        let is_retryable = self.plan().is_some_and(|plan| {
+            let grpc = self.caller.request().grpc.and_then(|call| call.status());
+            plan.is_failure(status) || grpc.is_some_and(|status| plan.grpc.contains(&status))
+        });
+        let is_failure = match is_retryable {
+            true => attempt.lease.report_failed_answer(sent, status, latency),
+            false => attempt.lease.report_request(sent, Ok((status, latency))),
+        };
+        if self.failures > 0 && !self.is_exhausted {
+            let result = if is_retryable { RetryResult::Failed } else { RetryResult::Ok };
+            self.caller.observe(Event::Retried(result));
+        }
+        self.release_parked();
+        if is_failure { HeadReport::Failure } else { HeadReport::Success }
+    }
+
+    /// The HTTP status by which the backend's health is evaluated.
+    fn health_status(&self, timing: &ResponseTiming) -> u16 {
+        self.caller.request().grpc.map_or(timing.status, |call| call.health_status(timing.status))
+    }
+}

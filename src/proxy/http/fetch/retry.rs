@@ -1,0 +1,245 @@
+//! Decides what follows a failed attempt.
+
+use crate::base::time;
+use crate::http::retry::{Failure, RetryPlan};
+use crate::proxy::http::error::ProxyError;
+use crate::proxy::outcome::Reason;
+use crate::proxy::retry_counts::RetryResult;
+use crate::upstream::Reached;
+
+use super::caller::{Caller, Event};
+use super::state::{AttemptError, Connection, Fetch, RetryPolicy, Step};
+use super::upload::UploadState;
+
+/// How often one request is resent after HTTP/2 backends did not process it.
+const MAX_REFUSED_STREAMS: u8 = 8;
+
+impl<C: Caller> Fetch<'_, C> {
+    /// Prepares a new attempt. It replaces a parked attempt that exceeded `per_try_timeout`.
+    pub(super) fn start_connection(&mut self, reached: Reached) -> Connection {
+        if self.awaits_slow_backend()
+            && let Some(slow) = self.parked.pop()
+        {
+            slow.lease.report_request(self.sent(slow.started), Err(&"response timed out"));
+        }
+        let Reached { stream, lease, reused, at, connect, .. } = reached;
+        Connection {
+            backend: stream,
+            lease,
+            is_reused: reused,
+            is_repeatable: self.caller.request().is_repeatable,
+            has_response: false,
+            is_timed: false,
+            started: at.checked_sub(connect).unwrap_or(at),
+            connected: at,
+            upload: UploadState::default(),
+        }
+    }
+
+    /// Takes the connection for [`Step::Resume`].
+    pub(super) fn resume_parked(&mut self) -> Result<Connection, ProxyError> {
+        let connection = self.parked.pop().ok_or(AttemptError::Closed)?;
+        self.caller.observe(Event::Resumed { pool: self.pool, lease: &connection.lease });
+        Ok(connection)
+    }
+
+    /// The step after no connection could be established. `has_backed_off` is set if the selection
+    /// already included the backends that failed before.
+    pub(super) fn after_select_error(&mut self, error: AttemptError, has_backed_off: bool) -> Step {
+        let previous = self.last_error;
+        let Some(plan) = self.plan() else {
+            let is_backend_error = matches!(error, AttemptError::Backend(_));
+            return self.give_up(previous.filter(|_| is_backend_error).unwrap_or(error));
+        };
+        // If every backend has failed, one may be restarting, so they are tried once more. That
+        // excludes backends that were slow or sent `Retry-After`.
+        if let AttemptError::Backend(error) = error
+            && (error.is(Reason::NoBackend) || error.is(Reason::CircuitOpen))
+            && !has_backed_off
+            && !matches!(previous, Some(AttemptError::Slow))
+        {
+            let has_candidates = self.tried.len() > self.busy.len();
+            self.tried.clone_from(&self.busy);
+            if has_candidates {
+                return Step::BackOff;
+            }
+        }
+        let is_connect_error =
+            matches!(error, AttemptError::Backend(ProxyError { status: 502 | 504, .. }))
+                && !self.has_expired();
+        match (previous, error) {
+            // No backend is left, so the result of the previous attempt stands.
+            (Some(previous), AttemptError::Backend(_) | AttemptError::Rejected(_))
+                if !is_connect_error =>
+            {
+                self.give_up(previous)
+            }
+            // A slow backend has had the request all along, so it is worth waiting for.
+            _ if self.awaits_slow_backend() => self.retry(plan, error, None),
+            _ => self.retry(plan, error, is_connect_error.then_some(Failure::Connect)),
+        }
+    }
+
+    /// Reports a failed attempt, parks or closes its connection, and returns the next step.
+    pub(super) fn after_attempt_error(
+        &mut self,
+        error: AttemptError,
+        mut connection: Connection,
+    ) -> Step {
+        if let (AttemptError::Body(error), false) = (error, self.is_internal()) {
+            return Step::Fail(error);
+        }
+        self.caller.observe(Event::AttemptEnded);
+        self.report_failure(&error, &connection);
+        if !connection.upload.is_replayable {
+            self.is_body_lost = true;
+            if !connection.upload.is_complete {
+                self.caller.observe(Event::BodyAbandoned);
+            }
+        }
+        if !self.is_exhausted && self.may_resend(&error, &connection) {
+            return Step::Select;
+        }
+        let address = connection.lease.address().0;
+        self.tried.push(address);
+        if let AttemptError::RetryableStatus { has_retry_after: true, .. } = error {
+            self.busy.push(address);
+        }
+        if let AttemptError::RetryableStatus { .. } | AttemptError::Slow = error {
+            connection.has_response = !matches!(error, AttemptError::Slow);
+            self.parked.push(connection);
+        }
+        match self.policy {
+            RetryPolicy::Configured(plan) if !self.is_exhausted => {
+                self.retry(plan, error, failure_of(&error))
+            }
+            RetryPolicy::Failover { max_backends } if self.tried.len() < max_backends => {
+                self.last_error = Some(error);
+                Step::Select
+            }
+            _ => self.give_up(error),
+        }
+    }
+
+    /// Whether the failure is one of the connection rather than the backend, and the request is safe
+    /// to send on another connection. This does not count as a retry.
+    fn may_resend(&mut self, error: &AttemptError, connection: &Connection) -> bool {
+        let is_http2 = connection.backend.is_shared();
+        let is_unprocessed = self.refused_streams < MAX_REFUSED_STREAMS
+            && match error {
+                AttemptError::StaleConnection => is_http2,
+                AttemptError::RefusedStream => self.take_budget_for_refused_stream(),
+                _ => false,
+            };
+        if is_unprocessed {
+            self.refused_streams += 1;
+            return true;
+        }
+        let is_safe = match (self.policy, error) {
+            (RetryPolicy::Failover { .. }, _) => true,
+            _ if self.has_resent => false,
+            (RetryPolicy::Never, AttemptError::Closed) => connection.is_repeatable,
+            (RetryPolicy::Configured(_), _) if self.is_body_lost || !self.may_reuse => false,
+            (RetryPolicy::Configured(_), AttemptError::StaleConnection) => true,
+            (RetryPolicy::Configured(plan), AttemptError::Closed) => {
+                plan.methods.contain(self.caller.method())
+            }
+            _ => false,
+        };
+        if !(is_safe && connection.is_reused) {
+            return false;
+        }
+        self.has_resent = true;
+        // Other idle HTTP/1 connections may be stale too. All requests that shared an HTTP/2
+        // connection should share its replacement.
+        self.may_reuse &= is_http2;
+        true
+    }
+
+    fn take_budget_for_refused_stream(&mut self) -> bool {
+        let budget = self.plan().map_or_else(|| RetryPlan::default().budget, |plan| plan.budget);
+        let is_granted = self.pool.retry_budget().take(budget, time::now());
+        // With a plan, `retry` follows and counts the result.
+        if !is_granted && self.plan().is_none() {
+            self.caller.observe(Event::Retried(RetryResult::NoBudget));
+        }
+        is_granted
+    }
+
+    /// Counts a failed attempt, and retries it if `plan` and the pool's budget allow that.
+    fn retry(&mut self, plan: &RetryPlan, error: AttemptError, failure: Option<Failure>) -> Step {
+        self.failures += 1;
+        if self.failures > 1 {
+            self.caller.observe(Event::Retried(RetryResult::Failed));
+        }
+        let is_allowed = failure.is_some_and(|failure| {
+            self.failures < plan.attempts
+                && !self.is_body_lost
+                && plan.allows(failure, self.caller.method())
+                && !self.has_expired()
+                // Do not retry a backend that timed out.
+                && (failure != Failure::Slow
+                    || self.caller.backend_count(self.pool) > self.tried.len())
+        });
+        if !is_allowed {
+            return self.give_up(error);
+        }
+        if adds_load(&error) && !self.pool.retry_budget().take(plan.budget, time::now()) {
+            self.caller.observe(Event::Retried(RetryResult::NoBudget));
+            return self.give_up(error);
+        }
+        // Only the latest unread response is kept.
+        if matches!(error, AttemptError::RetryableStatus { .. })
+            && let Some(latest) = self.parked.pop()
+        {
+            self.release_parked();
+            self.parked.push(latest);
+        }
+        self.last_error = Some(error);
+        Step::Select
+    }
+
+    /// Ends the retries. The caller gets the latest parked response, if there is one.
+    fn give_up(&mut self, error: AttemptError) -> Step {
+        self.is_exhausted = true;
+        let is_wanted = !matches!(error, AttemptError::ClientGone | AttemptError::Rejected(_));
+        match self.parked.last() {
+            Some(parked) if is_wanted => {
+                if parked.has_response && !matches!(error, AttemptError::RetryableStatus { .. }) {
+                    self.last_failure = Some(ProxyError::from(error).reason);
+                }
+                Step::Resume
+            }
+            _ => {
+                self.release_parked();
+                Step::Fail(error.into())
+            }
+        }
+    }
+}
+
+/// The retry condition that `error` meets, or `None` if no other backend would help.
+fn failure_of(error: &AttemptError) -> Option<Failure> {
+    use AttemptError::*;
+    match error {
+        StaleConnection | RefusedStream => Some(Failure::Unheard),
+        Closed | Cut(_) => Some(Failure::Refused),
+        RetryableStatus { grpc: Some(status), .. } => Some(Failure::Grpc(*status)),
+        RetryableStatus { status, .. } => Some(Failure::Status(*status)),
+        Slow => Some(Failure::Slow),
+        // After `first_byte_timeout`, the client has waited long enough.
+        Backend(ProxyError { status: 504, .. }) | ClientGone | Rejected(_) | Body(_) => None,
+        Backend(error) => Some(Failure::Status(error.status)),
+    }
+}
+
+/// Whether a retry adds load and is charged to the budget. A request that reached no backend adds
+/// none, but a failed TLS handshake does.
+fn adds_load(error: &AttemptError) -> bool {
+    match error {
+        AttemptError::Backend(error) => {
+            !error.is(Reason::ConnectFailed) && !error.is(Reason::ConnectTimeout)
+        }
+        error => !matches!(error, AttemptError::StaleConnection),
+    }
+}

@@ -1,0 +1,211 @@
+//! The state of one fetch.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+use crate::base::time;
+use crate::http::grpc::GrpcStatus;
+use crate::http::retry::RetryPlan;
+use crate::net::MessageStream;
+use crate::proxy::http::error::{ProxyError, RequestReason};
+use crate::upstream::{CutReason, Lease, Pool};
+
+use super::caller::Caller;
+use super::upload::UploadState;
+
+/// Which failures are retried. Under every policy, a request is resent if its pooled connection was
+/// stale or its HTTP/2 stream was refused, provided that resending is safe.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::proxy::http) enum RetryPolicy<'a> {
+    /// No other failure.
+    Never,
+    /// The route's `retries`.
+    Configured(&'a RetryPlan),
+    /// Any failure after connecting, on at most `max_backends` backends and without a budget. This
+    /// is for internal requests without side effects, which do not count in request statistics.
+    Failover { max_backends: usize },
+}
+
+/// The result of a successful fetch.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::proxy::http) struct Fetched {
+    /// The whole request body was read and sent.
+    pub(in crate::proxy::http) is_request_sent: bool,
+    /// Why the last attempt failed, if the response is that of an earlier attempt.
+    pub(in crate::proxy::http) last_failure: Option<RequestReason>,
+}
+
+/// One call of [`fetch`](super::fetch).
+pub(super) struct Fetch<'f, C> {
+    pub(super) pool: &'f Arc<Pool>,
+    pub(super) caller: &'f mut C,
+    pub(super) policy: RetryPolicy<'f>,
+    /// The next attempt may use a pooled connection.
+    pub(super) may_reuse: bool,
+    /// The request was already resent after a stale connection.
+    pub(super) has_resent: bool,
+    /// Part of the request body was not buffered, so the request cannot be retried.
+    pub(super) is_body_lost: bool,
+    /// No new attempt follows. Only parked responses are left.
+    pub(super) is_exhausted: bool,
+    pub(super) refused_streams: u8,
+    pub(super) backoffs: u8,
+    /// Failed attempts that count toward `retries.attempts`.
+    pub(super) failures: u32,
+    pub(super) last_error: Option<AttemptError>,
+    /// See [`Fetched::last_failure`].
+    pub(super) last_failure: Option<RequestReason>,
+    /// Backends that failed and are not selected again.
+    pub(super) tried: Vec<SocketAddr>,
+    /// The subset of `tried` that responded with `Retry-After`.
+    pub(super) busy: Vec<SocketAddr>,
+    /// Connections that wait while another backend is tried: the one with the latest unread
+    /// response, and on top of it one that exceeded `per_try_timeout`.
+    pub(super) parked: Vec<Connection>,
+}
+
+/// What the retry loop does next.
+#[derive(Clone, Copy)]
+pub(super) enum Step {
+    Select,
+    /// Wait, then select among the backends that have already failed.
+    BackOff,
+    /// Continue with the top parked connection.
+    Resume,
+    Fail(ProxyError),
+}
+
+/// A backend connection, and how much of the request it has received.
+pub(super) struct Connection {
+    pub(super) backend: MessageStream,
+    pub(super) lease: Lease,
+    pub(super) is_reused: bool,
+    /// The request could be sent twice when this attempt started.
+    pub(super) is_repeatable: bool,
+    /// Its response has arrived and is unread.
+    pub(super) has_response: bool,
+    /// The request was sent in one piece, so the time to the response is the backend's latency.
+    pub(super) is_timed: bool,
+    /// When the backend was selected.
+    pub(super) started: Instant,
+    pub(super) connected: Instant,
+    pub(super) upload: UploadState,
+}
+
+/// An attempt whose response the caller has consumed.
+pub(super) struct Completed {
+    /// `None` if the connection cannot be reused.
+    pub(super) reuse: Option<Reuse>,
+    pub(super) at: Instant,
+}
+
+/// What a response says about further use of its connection.
+#[derive(Clone, Copy)]
+pub(super) struct Reuse {
+    /// Seconds within which the backend accepts another request; 0 if it accepts none.
+    pub(super) idle_seconds: u8,
+    /// The response names a connection-bound authentication scheme.
+    pub(super) names_scheme: bool,
+    /// The response is a challenge, so the login is not complete.
+    pub(super) is_challenge: bool,
+}
+
+/// Why an attempt produced no response for the caller.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum AttemptError {
+    /// The backend closed the connection without sending anything.
+    Closed,
+    /// The backend closed the connection before the request arrived.
+    StaleConnection,
+    /// The backend refused the HTTP/2 stream because it is overloaded.
+    RefusedStream,
+    /// The response has a status that is retried, and was left unread.
+    RetryableStatus {
+        status: u16,
+        has_retry_after: bool,
+        grpc: Option<GrpcStatus>,
+    },
+    /// `per_try_timeout` expired.
+    Slow,
+    /// The backend could not be reached, timed out or sent an invalid response.
+    Backend(ProxyError),
+    /// The request cannot be served, through no failure of this backend.
+    Rejected(ProxyError),
+    /// The response failed after the caller had accepted its head.
+    Body(ProxyError),
+    ClientGone,
+    Cut(CutReason),
+}
+
+impl AttemptError {
+    pub(super) fn bad_gateway(reason: impl Into<RequestReason>) -> Self {
+        AttemptError::Backend(ProxyError::upstream(502, reason))
+    }
+
+    pub(super) fn is_timeout(&self) -> bool {
+        matches!(self, AttemptError::Backend(ProxyError { status: 504, .. }))
+    }
+}
+
+impl From<AttemptError> for ProxyError {
+    fn from(error: AttemptError) -> Self {
+        use AttemptError::*;
+        match error {
+            Backend(error) | Rejected(error) | Body(error) => error,
+            ClientGone => ProxyError::CLIENT_GONE,
+            Cut(reason) => reason.into(),
+            Closed | StaleConnection | RefusedStream | RetryableStatus { .. } | Slow => {
+                ProxyError::upstream(502, RequestReason::NoResponse)
+            }
+        }
+    }
+}
+
+impl<'f, C: Caller> Fetch<'f, C> {
+    pub(super) fn new(pool: &'f Arc<Pool>, caller: &'f mut C, policy: RetryPolicy<'f>) -> Self {
+        Fetch {
+            pool,
+            may_reuse: caller.request().connections.may_reuse,
+            caller,
+            policy,
+            has_resent: false,
+            is_body_lost: false,
+            is_exhausted: false,
+            refused_streams: 0,
+            backoffs: 0,
+            failures: 0,
+            last_error: None,
+            last_failure: None,
+            tried: Vec::new(),
+            busy: Vec::new(),
+            parked: Vec::new(),
+        }
+    }
+
+    pub(super) fn plan(&self) -> Option<&'f RetryPlan> {
+        match self.policy {
+            RetryPolicy::Configured(plan) => Some(plan),
+            RetryPolicy::Never | RetryPolicy::Failover { .. } => None,
+        }
+    }
+
+    /// The plan, if it allows an attempt after the current one.
+    pub(super) fn plan_with_attempts_left(&self) -> Option<&'f RetryPlan> {
+        self.plan().filter(|plan| self.failures + 1 < plan.attempts && !self.is_exhausted)
+    }
+
+    pub(super) fn is_internal(&self) -> bool {
+        matches!(self.policy, RetryPolicy::Failover { .. })
+    }
+
+    /// Whether the deadline of the whole request has passed.
+    pub(super) fn has_expired(&self) -> bool {
+        self.caller.request().timeouts.deadline().is_some_and(|deadline| deadline <= time::now())
+    }
+
+    /// Whether a backend that exceeded `per_try_timeout` may still respond.
+    pub(super) fn awaits_slow_backend(&self) -> bool {
+        self.parked.last().is_some_and(|parked| !parked.has_response)
+    }
+}

@@ -1,0 +1,158 @@
+//! Sends the request of one attempt.
+
+use std::task::{Context, Poll};
+
+use crate::http::chunked::ChunkedError;
+use crate::net::MessageStream;
+use crate::proxy::http::error::{ProxyError, RequestReason};
+use crate::proxy::http::stream::{BodyError, BodyWriter, OutgoingHead, Pump, RequestBody};
+use crate::traffic::Pacer;
+
+/// Maximum size of a request body that is buffered for a retry.
+const MAX_REPLAY: usize = 64 * 1024;
+
+/// The progress of a request on one connection. It persists while the connection is parked.
+#[derive(Default)]
+pub(super) struct UploadState {
+    pub(super) writer: BodyWriter,
+    /// Bytes of the body's buffer that were sent.
+    offset: usize,
+    /// Bytes of content that were reported by [`Upload::take_progress`].
+    reported: u64,
+    pub(super) has_sent_head: bool,
+    pub(super) is_complete: bool,
+    /// Everything that was sent is still buffered, so the request can be retried.
+    pub(super) is_replayable: bool,
+    /// Part of the body was read during this attempt.
+    pub(super) has_streamed: bool,
+}
+
+/// Why the request body cannot be forwarded.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::proxy::http) enum UploadError {
+    /// The client disconnected, or sent less than it declared.
+    ClientGone,
+    Invalid(ProxyError),
+}
+
+impl UploadError {
+    /// Classifies an error in reading a request body.
+    pub(in crate::proxy::http) fn of(error: BodyError) -> Self {
+        let malformed =
+            |error: ChunkedError| ProxyError::client(400, RequestReason::Chunked(error));
+        match error {
+            BodyError::Malformed(error) => UploadError::Invalid(malformed(error)),
+            BodyError::TooLarge => {
+                UploadError::Invalid(ProxyError::client(413, RequestReason::BodyTooLarge))
+            }
+            BodyError::Read | BodyError::Write | BodyError::Filter => UploadError::ClientGone,
+        }
+    }
+}
+
+impl From<UploadError> for ProxyError {
+    fn from(error: UploadError) -> Self {
+        match error {
+            UploadError::ClientGone => ProxyError::CLIENT_GONE,
+            UploadError::Invalid(error) => error,
+        }
+    }
+}
+
+/// The request of the attempt in progress.
+pub(in crate::proxy::http) struct Upload<'a> {
+    pub(super) state: &'a mut UploadState,
+    /// `None` once the body has ended or failed. Most requests never need one.
+    pump: Option<Box<Pump<'a>>>,
+}
+
+impl<'a> Upload<'a> {
+    /// Starts or resumes an upload. `body` is `None` if nothing is left to send.
+    pub(super) fn new(
+        state: &'a mut UploadState,
+        body: Option<&RequestBody>,
+        pacers: [Option<&'a Pacer>; 3],
+    ) -> Self {
+        let is_pending = body.is_some_and(|body| !body.reader.has_ended());
+        (state.is_complete, state.has_streamed) = (!is_pending, false);
+        Upload { state, pump: is_pending.then(|| Box::new(Pump::new(pacers))) }
+    }
+
+    /// Whether the client has sent the whole request, so that its next bytes are another request.
+    pub(in crate::proxy::http) fn is_complete(&self) -> bool {
+        self.state.is_complete
+    }
+
+    /// Whether part of the body is still to be forwarded.
+    pub(super) fn is_pending(&self) -> bool {
+        self.pump.is_some()
+    }
+
+    /// Whether the upload is waiting for the client rather than the backend.
+    pub(super) fn awaits_client(&self) -> bool {
+        self.pump.as_ref().is_some_and(|pump| !pump.is_blocked())
+    }
+
+    /// Sends `head`, unless the attempt is resumed, and the buffered part of `body`.
+    ///
+    /// Write errors are ignored here and below. The backend may have responded before it closed,
+    /// and reading reports either the response or the failure.
+    pub(super) fn start(
+        &mut self,
+        cx: &mut Context<'_>,
+        backend: &mut MessageStream,
+        head: Option<OutgoingHead>,
+        body: Option<&RequestBody>,
+    ) {
+        let UploadState { writer, offset, has_sent_head, .. } = self.state;
+        let frame = body.map(|body| body.replay(offset));
+        *has_sent_head = true;
+        let _ = match head {
+            Some(head) => writer.start(cx, backend, head, frame),
+            None => frame.map_or(Ok(()), |frame| writer.send(cx, backend, frame)),
+        };
+    }
+
+    /// Forwards what the client has sent, and returns whether anything moved. A replayable body is
+    /// also buffered, until it exceeds [`MAX_REPLAY`].
+    ///
+    /// # Errors
+    /// The client disconnected, or the body is invalid.
+    pub(in crate::proxy::http) fn poll(
+        &mut self,
+        cx: &mut Context<'_>,
+        client: &mut MessageStream,
+        backend: &mut MessageStream,
+        body: &mut RequestBody,
+    ) -> Result<bool, UploadError> {
+        let (Some(pump), state) = (&mut self.pump, &mut *self.state) else { return Ok(false) };
+        let mut polled = Poll::Pending;
+        if state.is_replayable {
+            polled = pump.poll_buffer(cx, client, body, MAX_REPLAY);
+            let _ = state.writer.send(cx, backend, body.replay(&mut state.offset));
+            state.is_replayable = polled.is_ready() || !body.is_full(MAX_REPLAY);
+        }
+        if !state.is_replayable {
+            body.release_buffer();
+            polled = pump.poll(cx, (client, &mut body.reader), (backend, &mut state.writer));
+        }
+        let Poll::Ready(result) = polled else {
+            let is_active = pump.take_active();
+            state.has_streamed |= is_active;
+            return Ok(is_active);
+        };
+        self.pump = None;
+        (state.is_complete, state.has_streamed) = (result.is_ok(), true);
+        state.is_replayable &= result.is_ok();
+        match result {
+            Ok(()) | Err(BodyError::Write) => Ok(true),
+            Err(error) => Err(UploadError::of(error)),
+        }
+    }
+
+    /// Bytes of content that were sent since the last call.
+    pub(in crate::proxy::http) fn take_progress(&mut self, body: &RequestBody) -> u64 {
+        let length = body.reader.length();
+        length - std::mem::replace(&mut self.state.reported, length)
+    }
+}

@@ -1,0 +1,119 @@
+//! Filters: the steps that a route applies to its requests and responses.
+//!
+//! Each route has a list of filters, built when the configuration is loaded. A filter has up to
+//! three hooks, and each hook runs in list order:
+//!
+//! 1. [`Filter::on_headers`] runs while the head is read. It cannot wait.
+//! 2. [`Filter::on_request`] runs if no filter has rejected the head. It may wait, and may reply
+//!    instead of the backend.
+//! 3. [`Filter::on_response`] runs for every final response, whether proxied or local. It also runs
+//!    if an earlier filter ended the request before this filter's other hooks.
+
+mod access;
+mod auth;
+mod compression;
+mod concurrency;
+mod context;
+mod grpc;
+mod headers;
+mod rate_limit;
+mod response;
+mod sticky;
+
+use crate::proxy::http_plan::RoutePlan;
+
+use super::error::ProxyError;
+use super::reply::Reply;
+use super::request::Request;
+use super::route::RouteParts;
+use access::AccessFilter;
+use auth::AuthFilter;
+use compression::CompressionFilter;
+#[cfg(test)]
+pub(super) use compression::Compressor;
+use concurrency::ConcurrencyFilter;
+pub(super) use context::{HeadersContext, RequestContext};
+use rate_limit::RateLimitFilter;
+pub(super) use response::{Response, ResponseSource};
+pub(super) use sticky::sticky_pool;
+
+/// One filter of a route.
+pub(super) enum Filter {
+    Access(AccessFilter),
+    RateLimit(RateLimitFilter),
+    Auth(AuthFilter),
+    Concurrency(ConcurrencyFilter),
+    Sticky,
+    Headers,
+    Compression(CompressionFilter),
+    Grpc,
+}
+
+impl Filter {
+    /// The filters for the responses to requests that match no route.
+    pub(super) const UNROUTED: &'static [Filter] = &[Filter::Grpc];
+
+    /// The filters of a route. Their order is the documented order of checks, and the order of the
+    /// headers that they add.
+    pub(super) fn for_route(plan: &RoutePlan, parts: &RouteParts) -> Box<[Filter]> {
+        let options = &plan.options;
+        let filters = [
+            Some(Filter::Access(AccessFilter::new(plan))),
+            RateLimitFilter::new(options, parts).map(Filter::RateLimit),
+            AuthFilter::new(options, parts).map(Filter::Auth),
+            parts.caps.clone().map(ConcurrencyFilter).map(Filter::Concurrency),
+            options.sticky.is_some().then_some(Filter::Sticky),
+            Some(Filter::Headers),
+            options.compression.clone().map(CompressionFilter).map(Filter::Compression),
+            Some(Filter::Grpc),
+        ];
+        filters.into_iter().flatten().collect()
+    }
+
+    /// Inspects the head, and stores what later hooks need in `request`.
+    ///
+    /// # Errors
+    /// The request is rejected. It does not count against rate limits.
+    pub(super) fn on_headers(
+        &self,
+        cx: &HeadersContext<'_>,
+        request: &mut Request,
+    ) -> Result<(), ProxyError> {
+        match self {
+            Filter::Access(filter) => filter.on_headers(cx)?,
+            Filter::RateLimit(filter) => filter.on_headers(cx, request),
+            Filter::Auth(filter) => filter.on_headers(cx, request),
+            Filter::Sticky => sticky::on_headers(cx, request),
+            Filter::Headers => headers::on_headers(cx, request)?,
+            Filter::Compression(filter) => filter.on_headers(cx, request),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Admits the request. A filter must box any large future that it rarely awaits.
+    ///
+    /// # Errors
+    /// The request ends with this reply.
+    pub(super) async fn on_request(&self, cx: &mut RequestContext<'_>) -> Result<(), Reply> {
+        match self {
+            Filter::RateLimit(filter) => filter.on_request(cx).await,
+            Filter::Auth(filter) => Box::pin(filter.on_request(cx)).await,
+            Filter::Concurrency(filter) => filter.on_request(cx).await,
+            _ => Ok(()),
+        }
+    }
+
+    /// Edits a final response before its head is encoded.
+    pub(super) fn on_response<'r>(&'r self, request: &Request, response: &mut Response<'r>) {
+        match self {
+            Filter::RateLimit(filter) => filter.on_response(request, response),
+            Filter::Auth(filter) => filter.on_response(request, response),
+            Filter::Sticky => sticky::on_response(request, response),
+            Filter::Headers => headers::on_response(response),
+            Filter::Compression(filter) => filter.on_response(request, response),
+            Filter::Grpc => grpc::on_response(request, response),
+            _ => {}
+        }
+    }
+}

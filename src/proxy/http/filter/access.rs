@@ -1,0 +1,71 @@
+//! Rejects requests that the route does not accept: by method, client address, path or body size.
+
+use crate::http::message::Framing;
+use crate::http::path::readings;
+use crate::http::route::{Alternative, Routed};
+use crate::proxy::http::error::{ProxyError, RequestReason};
+use crate::proxy::http::route::Route;
+use crate::proxy::http_plan::RoutePlan;
+use crate::proxy::outcome::Reason;
+use crate::traffic::Access;
+
+use super::context::HeadersContext;
+
+pub(in crate::proxy::http) struct AccessFilter {
+    access: Access,
+    allows_trace: bool,
+    max_body: Option<u64>,
+}
+
+impl AccessFilter {
+    pub(super) fn new(plan: &RoutePlan) -> Self {
+        AccessFilter {
+            access: Access::new(&plan.access),
+            allows_trace: plan.options.allow_methods.iter().any(|method| method == "TRACE"),
+            max_body: plan.options.max_body,
+        }
+    }
+
+    pub(super) fn on_headers(&self, cx: &HeadersContext<'_>) -> Result<(), ProxyError> {
+        if !self.allows_trace && cx.head.method.eq_ignore_ascii_case("TRACE") {
+            return Err(ProxyError::client(405, RequestReason::MethodNotAllowed));
+        }
+        // The rule's list applies here to a client behind a trusted proxy. `connection_access`
+        // checks the addresses of the connection itself.
+        let client = cx.origin.client;
+        if !self.access.allows(client) || cx.origin.trusted && !cx.rule.access.allows(client) {
+            return Err(ProxyError::client(403, Reason::AccessDenied));
+        }
+        if cx.route.forwards() && is_ambiguous(cx) {
+            return Err(ProxyError::client(400, RequestReason::AmbiguousPath));
+        }
+        match (cx.head.body, self.max_body) {
+            (Framing::Length(length), Some(max)) if length > max => {
+                Err(ProxyError::client(413, RequestReason::BodyTooLarge))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Whether the backend may interpret the request as one for another route, and that route enforces
+/// something that the matched route does not.
+fn is_ambiguous(cx: &HeadersContext<'_>) -> bool {
+    let HeadersContext { http: rule, route, origin, .. } = *cx;
+    if rule.routes.is_empty() && route.prefix.is_none() {
+        return false;
+    }
+    let prefix = route.prefix.as_ref().map(|prefix| (&*prefix.strip, &*prefix.with));
+    let Some(readings) = readings(cx.forwarded_path, prefix) else { return true };
+    let (head, normal, edits) = (cx.routed_head, cx.normal_path, &*route.request_edits.edits);
+    let request = Routed { head, origin, normal, readings: &readings, edits };
+    let Some(alternatives) = rule.alternatives.find(&rule.router, &request) else { return true };
+    let is_stricter = |other: &Route| other.is_stricter_than(route, origin.client);
+    alternatives.into_iter().any(|alternative| match (alternative, &rule.fallback) {
+        (Alternative::Route(index), _) => is_stricter(&rule.routes[index]),
+        (_, Some(fallback)) => is_stricter(fallback),
+        // Without default backends, the routes are an allowlist.
+        (Alternative::Unrouted, None) => !route.matches_delimiter,
+        (Alternative::UnroutedDots, None) => false,
+    })
+}

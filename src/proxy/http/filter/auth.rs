@@ -1,0 +1,218 @@
+//! Authenticates requests with a password file or an auth service. Any failure rejects the request.
+
+mod user_limits;
+
+use std::sync::Arc;
+
+use crate::auth::Credentials;
+use crate::base::time;
+use crate::http::field_name::same;
+use crate::http::local::describes_content;
+use crate::http::message::{Field, Framing, RequestHead};
+use crate::http::overrides;
+use crate::http::sink::FieldSink as _;
+use crate::proxy::auth_plan::{AuthMethod, AuthPlan, ForwardPlan};
+use crate::proxy::http::auth::{AuthRequest, Authenticator, BasicAuth, Decision, Method, Verdict};
+use crate::proxy::http::error::{ProxyError, RequestReason};
+use crate::proxy::http::reply::{BufferedResponse, Reply};
+use crate::proxy::http::request::{AuthState, Request};
+use crate::proxy::http::route::RouteParts;
+use crate::proxy::http::timeouts::Timeouts;
+use crate::proxy::http_plan::HttpOptions;
+use crate::upstream::Pool;
+
+use super::context::{HeadersContext, RequestContext};
+use super::rate_limit::RateLimitFilter;
+use super::response::{Response, ResponseSource};
+
+/// Headers with which a denial leads the client to log in. The route's edits are meant for its
+/// backends and do not change them.
+const LOGIN_HEADERS: [&str; 5] =
+    ["www-authenticate", "location", "set-cookie", "retry-after", "allow"];
+
+pub(in crate::proxy::http) struct AuthFilter {
+    plan: Arc<AuthPlan>,
+    /// Without one, every request is rejected.
+    authenticator: Option<Arc<Authenticator>>,
+    /// The route's limits, if one of them has `key: user`.
+    user_limits: Option<RateLimitFilter>,
+}
+
+impl AuthFilter {
+    /// Returns `None` if the route has no `auth`.
+    pub(super) fn new(options: &HttpOptions, parts: &RouteParts) -> Option<Self> {
+        Some(AuthFilter {
+            plan: options.auth.clone()?,
+            authenticator: parts.auth.clone(),
+            user_limits: RateLimitFilter::new(options, parts).filter(|limits| limits.follows_auth),
+        })
+    }
+
+    pub(super) fn on_headers(&self, cx: &HeadersContext<'_>, request: &mut Request) {
+        let is_exempt = self.plan.allow_preflight && is_preflight(cx.head);
+        let is_basic = matches!(self.plan.by, AuthMethod::Basic { .. });
+        let credentials = is_basic.then(|| credentials(cx.head.fields)).flatten();
+        request.auth = Some(Box::new(AuthState { is_exempt, credentials, ..Default::default() }));
+    }
+
+    pub(super) async fn on_request(&self, cx: &mut RequestContext<'_>) -> Result<(), Reply> {
+        match &self.user_limits {
+            // Boxed so that routes without such a limit do not pay for the larger future.
+            Some(limits) => Box::pin(self.authenticate_and_limit(limits, cx)).await,
+            None => self.authenticate(cx).await.map(drop),
+        }
+    }
+
+    pub(super) fn on_response<'r>(&'r self, request: &Request, response: &mut Response<'r>) {
+        if let AuthMethod::Basic { realm, .. } = &self.plan.by {
+            response.realm = Some(realm);
+        }
+        // A session cookie that was just rotated must arrive, whatever became of the request.
+        if let Some(auth) = request.auth.as_ref().filter(|auth| !auth.client_fields.is_empty()) {
+            response.added.add_all(auth.client_fields.iter());
+            response.is_personal = true;
+        }
+        if let ResponseSource::Local(Reply::Relayed(denial)) = response.source {
+            // A cached denial would send a user who has logged in to the login page again.
+            response.added.add("Cache-Control", b"no-store");
+            response.exempt_from_edits(|name| {
+                let is_sent = || denial.fields.iter().any(|field| same(field.name, name));
+                describes_content(name)
+                    || LOGIN_HEADERS.iter().any(|login| same(login, name)) && is_sent()
+            });
+        }
+    }
+
+    /// Returns the user that the auth service named, if there is one.
+    async fn authenticate(&self, cx: &mut RequestContext<'_>) -> Result<Option<String>, Reply> {
+        let (Some(authenticator), Some(state)) = (&self.authenticator, &cx.request.auth) else {
+            return Err(unavailable());
+        };
+        match (&authenticator.method, &authenticator.plan().by) {
+            _ if state.is_exempt => Ok(None),
+            (Method::Basic(basic), _) => verify_password(basic, cx).await.map(|()| None),
+            (Method::Forward(pool), AuthMethod::Forward(plan)) => query(plan, pool, cx).await,
+            (Method::Forward(_), AuthMethod::Basic { .. }) => Err(unavailable()),
+        }
+    }
+}
+
+async fn verify_password(basic: &Arc<BasicAuth>, cx: &mut RequestContext<'_>) -> Result<(), Reply> {
+    let credentials = cx.request.auth.as_ref().and_then(|auth| auth.credentials.as_ref());
+    let credentials = credentials.ok_or(ProxyError::client(401, RequestReason::AuthRequired))?;
+    cx.record.set_user(credentials.user());
+    if basic.is_cached(credentials) {
+        return Ok(());
+    }
+    let verifying = basic.verify(credentials, cx.request.client.ip());
+    let error = match cx.client.watch().unless_gone(verifying).await {
+        Some(Verdict::Valid) => return Ok(()),
+        Some(Verdict::Invalid) => ProxyError::client(401, RequestReason::AuthFailed),
+        Some(Verdict::Busy) => ProxyError::proxy(503, RequestReason::AuthBusy),
+        None => ProxyError::CLIENT_GONE,
+    };
+    Err(error.into())
+}
+
+/// Queries the auth service, and returns the user that it named.
+async fn query(
+    plan: &ForwardPlan,
+    pool: &Arc<Pool>,
+    cx: &mut RequestContext<'_>,
+) -> Result<Option<String>, Reply> {
+    let deadline = Timeouts { grpc: None, ..cx.timeouts() }.due(time::now(), plan.timeout);
+    let subrequest = AuthRequest {
+        plan,
+        request: cx.request,
+        route: cx.request.route.as_deref().ok_or_else(unavailable)?,
+        rule: cx.http,
+        worker: &cx.session.listener.worker,
+        private: &cx.facts.private,
+    };
+    let decision = subrequest.send(pool, cx.timer, deadline);
+    let decision = cx.client.watch().unless_gone(decision).await;
+    match decision.unwrap_or(Err(ProxyError::CLIENT_GONE))? {
+        Decision::Allow { backend_fields, client_fields, user } => {
+            cx.request.edits.added.add_all(backend_fields.iter());
+            cx.request.auth.get_or_insert_default().client_fields = client_fields;
+            if let Some(user) = &user {
+                cx.record.set_user(user);
+            }
+            Ok(user)
+        }
+        Decision::Deny(denial) => Err(deny(denial, cx.request)),
+    }
+}
+
+/// The reply for a denial. A gRPC client gets a status instead, with the cookies and challenges.
+fn deny(mut denial: Box<BufferedResponse>, request: &mut Request) -> Reply {
+    if request.grpc.is_none() {
+        return Reply::Relayed(denial);
+    }
+    denial.fields.retain(|name| same(name, "set-cookie") || same(name, "www-authenticate"));
+    request.auth.get_or_insert_default().client_fields = denial.fields;
+    denial.cause.into()
+}
+
+fn unavailable() -> Reply {
+    ProxyError::upstream(503, RequestReason::AuthUnavailable).into()
+}
+
+/// The credentials of a request that has exactly one `Authorization` header. With two, the backend
+/// might trust the one that was not verified.
+fn credentials(fields: &[Field<'_>]) -> Option<Credentials> {
+    let mut all = fields.iter().filter(|field| field.name.eq_ignore_ascii_case("authorization"));
+    let first = all.next()?;
+    all.next().is_none().then(|| Credentials::parse(first.value)).flatten()
+}
+
+/// Whether the request is a CORS preflight, which has neither a body nor credentials (Fetch,
+/// section 4.8).
+fn is_preflight(head: &RequestHead<'_>) -> bool {
+    let has = |name: &str| head.fields.iter().any(|field| field.name.eq_ignore_ascii_case(name));
+    head.method == "OPTIONS"
+        && head.body == Framing::None
+        && has("origin")
+        && has("access-control-request-method")
+        && !has("authorization")
+        && !has("cookie")
+        && overrides::methods(head).next().is_none()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::http::head::{FieldSpace, HeadLimits};
+    use crate::http::request::parse_request;
+
+    fn with_head<T>(lines: &str, f: impl FnOnce(&RequestHead<'_>) -> T) -> T {
+        let mut space = FieldSpace::new();
+        let text = format!("{lines}\r\nHost: a\r\n\r\n");
+        f(&parse_request(text.as_bytes(), &mut space, &HeadLimits::default()).unwrap().unwrap())
+    }
+
+    #[test]
+    fn only_a_request_without_body_and_credentials_is_a_preflight() {
+        let preflight = "OPTIONS / HTTP/1.1\r\nOrigin: b\r\nAccess-Control-Request-Method: PUT";
+        assert!(with_head(preflight, is_preflight));
+        for lines in [
+            &preflight.replace("OPTIONS", "GET"),
+            "OPTIONS / HTTP/1.1\r\nOrigin: b",
+            "OPTIONS / HTTP/1.1\r\nAccess-Control-Request-Method: PUT",
+            &format!("{preflight}\r\nCookie: a=b"),
+            &format!("{preflight}\r\nAuthorization: Basic x"),
+            &format!("{preflight}\r\nContent-Length: 5"),
+            &format!("{preflight}\r\nX-HTTP-Method-Override: DELETE"),
+        ] {
+            assert!(!with_head(lines, is_preflight), "{lines}");
+        }
+    }
+
+    #[test]
+    fn two_authorization_headers_count_as_none() {
+        let one = "GET / HTTP/1.1\r\nAuthorization: Basic YTpi";
+        let user = |lines: &str| with_head(lines, |head| credentials(head.fields).is_some());
+        assert!(user(one));
+        assert!(!user(&format!("{one}\r\nauthorization: Basic YTpi")));
+    }
+}

@@ -1,0 +1,144 @@
+//! Limits the concurrent requests of a route. Requests over the limit can wait in a FIFO queue.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{sleep, sleep_until};
+
+use crate::base::time;
+use crate::proxy::admission::{self, ABORTED};
+use crate::proxy::http::error::ProxyError;
+use crate::proxy::http::reply::Reply;
+use crate::proxy::outcome::{Outcome, Reason, Side};
+use crate::traffic::{CapDenial, ConnectionCaps, Permit};
+
+use super::context::RequestContext;
+
+/// Interval between requests for a permit that other nodes may have released.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+pub(in crate::proxy::http) struct ConcurrencyFilter(pub(super) Arc<ConnectionCaps>);
+
+impl ConcurrencyFilter {
+    pub(super) async fn on_request(&self, cx: &mut RequestContext<'_>) -> Result<(), Reply> {
+        let caps = &self.0;
+        // A new request must not overtake the queue.
+        let denial = match (!caps.has_waiting()).then(|| caps.acquire(cx.request.client.ip())) {
+            Some(Ok(permit)) => {
+                cx.permit = Some(permit);
+                return Ok(());
+            }
+            Some(Err(denial)) => Some(denial),
+            None => None,
+        };
+        let acquired = Box::pin(acquire_slowly(cx, caps, denial)).await;
+        cx.permit = acquired.map_err(|outcome| self.reject(cx, outcome))?;
+        Ok(())
+    }
+
+    fn reject(&self, cx: &RequestContext<'_>, outcome: Outcome) -> ProxyError {
+        if outcome.reason == Reason::ClientGone {
+            return ProxyError::CLIENT_GONE;
+        }
+        if let Some(expiry) = cx.timeouts().expiry(time::now()) {
+            return ProxyError::proxy(504, expiry);
+        }
+        admission::record_cap_refusal(&self.0, cx.request.client.ip(), outcome.reason);
+        match outcome.reason {
+            Reason::ClientCap => ProxyError::from_outcome(429, outcome),
+            _ => ProxyError::from_outcome(503, outcome)
+                .with_retry_after(self.0.retry_after(time::now())),
+        }
+    }
+}
+
+/// Gets a permit from the cluster after a local `denial`, or else from the queue. Returns `None` if
+/// a reload removes the limit in the meantime.
+async fn acquire_slowly(
+    cx: &RequestContext<'_>,
+    caps: &Arc<ConnectionCaps>,
+    denial: Option<CapDenial>,
+) -> Result<Option<Permit>, Outcome> {
+    if let Some(denial) = denial {
+        let ip = cx.request.client.ip();
+        match admission::request_permit(caps, ip, denial, cx.client.watch()).await {
+            Err(outcome) if outcome.reason == Reason::RuleCap && caps.queue().size > 0 => {}
+            result => return result.map(Some),
+        }
+    }
+    wait_in_queue(cx, Arc::clone(caps)).await
+}
+
+async fn wait_in_queue(
+    cx: &RequestContext<'_>,
+    mut caps: Arc<ConnectionCaps>,
+) -> Result<Option<Permit>, Outcome> {
+    let full = || Outcome::new(Reason::QueueFull, Side::Proxy);
+    let ip = cx.request.client.ip();
+    let mut entry = caps.enter_queue(time::now()).ok_or_else(full)?;
+    let mut gone = pin!(cx.client.watch().gone());
+    let due = time::now() + caps.queue().timeout;
+    let due = cx.timeouts().deadline().map_or(due, |deadline| deadline.min(due));
+    let mut timeout = pin!(sleep_until(due.into()));
+    loop {
+        tokio::select! {
+            // A client that has disconnected gets no permit, even if one has just become free.
+            biased;
+            () = &mut gone => return Err(ABORTED),
+            () = poll_fn(|cx| entry.poll_turn(cx)) => {}
+            () = &mut timeout => return Err(Outcome::new(Reason::QueueTimeout, Side::Proxy)),
+            reloaded = reloaded_caps(cx, &caps) => {
+                let Some(reloaded) = reloaded else { return Ok(None) };
+                if !reloaded.is_waited_for(&entry) {
+                    entry = reloaded.enter_queue(time::now()).ok_or_else(full)?;
+                }
+                caps = reloaded;
+                caps.recheck_queue();
+                continue;
+            }
+        }
+        let (acquired, is_cluster_wide) = match caps.acquire(ip) {
+            Ok(permit) => (Ok(permit), false),
+            Err(denial) => {
+                let is_cluster_wide = denial.request.is_some();
+                let watch = cx.client.watch();
+                (admission::request_permit(&caps, ip, denial, watch).await, is_cluster_wide)
+            }
+        };
+        match acquired {
+            Ok(permit) => {
+                entry.served(time::now());
+                return Ok(Some(permit));
+            }
+            Err(outcome) if outcome.reason != Reason::RuleCap => return Err(outcome),
+            // Other nodes release permits too, but cannot wake this queue.
+            Err(_) if is_cluster_wide => {
+                sleep(POLL_INTERVAL).await;
+                caps.recheck_queue();
+            }
+            Err(_) => {}
+        }
+    }
+}
+
+/// Resolves when a reload has replaced or removed `caps`.
+async fn reloaded_caps(
+    cx: &RequestContext<'_>,
+    caps: &Arc<ConnectionCaps>,
+) -> Option<Arc<ConnectionCaps>> {
+    loop {
+        // Created before the rule is read, so that no reload is missed.
+        let reloaded = cx.session.listener.worker.reloaded.notified();
+        let rule = cx.session.next_rule(cx.rule);
+        let http = rule.as_ref().and_then(|rule| rule.http.as_ref());
+        // If the route was removed, the request was admitted by the old one and keeps waiting.
+        if let Some(route) = http.and_then(|http| http.route(&cx.request.route.as_ref()?.name))
+            && route.parts.caps.as_ref().is_none_or(|next| !Arc::ptr_eq(next, caps))
+        {
+            return route.parts.caps.clone();
+        }
+        reloaded.await;
+    }
+}

@@ -1,0 +1,96 @@
+//! What filters can see and change while a request is admitted.
+
+use std::sync::Arc;
+
+use crate::http::chunked::ChunkedError;
+use crate::http::client::Origin;
+use crate::http::error::HeadError;
+use crate::http::message::{Framing, RequestHead};
+use crate::net::MessageStream;
+use crate::net::h2::ServerStream;
+use crate::proxy::http::disposition::Disposition;
+use crate::proxy::http::error::{ProxyError, RequestReason};
+use crate::proxy::http::facts::ClientFacts;
+use crate::proxy::http::record::RequestRecord;
+use crate::proxy::http::request::Request;
+use crate::proxy::http::route::Route;
+use crate::proxy::http::rule::HttpRule;
+use crate::proxy::http::timeouts::Timeouts;
+use crate::proxy::http::timer::Timer;
+use crate::proxy::http_plan::HttpOptions;
+use crate::proxy::rule::Rule;
+use crate::proxy::session_record::SessionRecord;
+use crate::traffic::Permit;
+
+/// A request whose head was just parsed and routed.
+pub(in crate::proxy::http) struct HeadersContext<'a> {
+    pub(in crate::proxy::http) head: &'a RequestHead<'a>,
+    /// The head as the router saw it, without the headers that only trusted proxies may send.
+    pub(in crate::proxy::http) routed_head: &'a RequestHead<'a>,
+    pub(in crate::proxy::http) origin: &'a Origin<'a>,
+    pub(in crate::proxy::http) normal_path: &'a str,
+    /// The path for the backend, before `strip_prefix` applies.
+    pub(in crate::proxy::http) forwarded_path: &'a str,
+    /// The identity in the client's certificate.
+    pub(in crate::proxy::http) identity: Option<&'a str>,
+    pub(in crate::proxy::http) rule: &'a Rule,
+    pub(in crate::proxy::http) http: &'a HttpRule,
+    pub(in crate::proxy::http) route: &'a Route,
+}
+
+/// A request in flight, with its client connection.
+pub(in crate::proxy::http) struct RequestContext<'c> {
+    pub(in crate::proxy::http) client: &'c mut MessageStream,
+    pub(in crate::proxy::http) facts: &'c ClientFacts,
+    pub(in crate::proxy::http) session: &'c SessionRecord,
+    pub(in crate::proxy::http) rule: &'c Arc<Rule>,
+    pub(in crate::proxy::http) http: &'c HttpRule,
+    pub(in crate::proxy::http) timer: &'c mut Timer,
+    pub(in crate::proxy::http) request: &'c mut Request,
+    pub(in crate::proxy::http) record: RequestRecord<'c>,
+    /// The permit of the route's concurrency limit. It is released when the request ends.
+    pub(in crate::proxy::http) permit: Option<Permit>,
+}
+
+impl RequestContext<'_> {
+    /// The settings of the request's route, or the rule's if it has none.
+    pub(in crate::proxy::http) fn options(&self) -> &HttpOptions {
+        self.request.route.as_ref().map_or(&self.http.options, |route| &route.options)
+    }
+
+    #[inline]
+    pub(in crate::proxy::http) fn timeouts(&self) -> Timeouts {
+        Timeouts {
+            started: self.request.started,
+            request: self.options().request_timeout,
+            grpc: self.request.grpc.as_ref().and_then(|grpc| grpc.call.timeout),
+            first_byte: self.options().first_byte_timeout,
+            idle: self.rule.plan.idle_timeout,
+        }
+    }
+
+    /// Whether the client may send another request on its connection.
+    pub(in crate::proxy::http) fn may_keep_alive(&self) -> bool {
+        self.request.keep_alive
+            && !self.request.is_last
+            && !self.http.options.keep_alive.is_zero()
+            && !self.session.listener.worker.is_draining()
+    }
+
+    /// What was wrong with the request, if its HTTP/2 stream was reset for a malformed body.
+    pub(in crate::proxy::http) fn stream_error(&mut self) -> Option<RequestReason> {
+        let is_malformed = self.client.downcast_mut::<ServerStream>()?.is_malformed();
+        is_malformed.then_some(match self.request.head.body {
+            Framing::Chunked => RequestReason::Chunked(ChunkedError::Trailer),
+            _ => RequestReason::Head(HeadError::ContentLength),
+        })
+    }
+
+    /// Records that the client's connection or stream ended before the response.
+    pub(in crate::proxy::http) fn finish_disconnected(&mut self) -> Disposition {
+        let malformed = self.stream_error().map(|reason| ProxyError::client(400, reason));
+        let error = malformed.unwrap_or(ProxyError::CLIENT_GONE);
+        self.record.finish(error.status, error.reason, error.side);
+        Disposition::Ended(error.outcome())
+    }
+}

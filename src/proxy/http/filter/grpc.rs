@@ -1,0 +1,19 @@
+//! Turns the errors of this proxy into statuses for gRPC clients.
+
+use crate::http::grpc::GrpcStatus;
+use crate::proxy::http::request::Request;
+use crate::proxy::outcome::Reason;
+
+use super::response::Response;
+
+pub(super) fn on_response(request: &Request, response: &mut Response<'_>) {
+    let (Some(call), Some(error)) = (&request.grpc, response.error()) else { return };
+    let status = match error.status {
+        // The auth service redirects to a login page.
+        300..=399 => 401,
+        status => status,
+    };
+    let status = GrpcStatus::of_refusal(status, error.is(Reason::ConnectTimeout));
+    call.set_status(status);
+    response.grpc_status = Some(status);
+}

@@ -1,0 +1,51 @@
+//! The header rules of a forwarding proxy: hop limits, path rewrites, and cache privacy.
+//!
+//! The route's `request_headers` and `response_headers` are compiled edits, which the encoders in
+//! [`crate::http::forward`] apply.
+
+use crate::http::cookie::is_private;
+use crate::http::hops::{LastHop, last_hop};
+use crate::http::sink::FieldSink as _;
+use crate::proxy::http::error::{ProxyError, RequestReason};
+use crate::proxy::http::reply::Reply;
+use crate::proxy::http::request::Request;
+
+use super::context::HeadersContext;
+use super::response::{Response, ResponseSource};
+
+pub(super) fn on_headers(cx: &HeadersContext<'_>, request: &mut Request) -> Result<(), ProxyError> {
+    if !cx.route.forwards() {
+        return Ok(());
+    }
+    if let Some((status, cause)) = last_hop(cx.head) {
+        let reason = match cause {
+            LastHop::MaxForwards => RequestReason::MaxForwards,
+            LastHop::Loop => RequestReason::Loop,
+        };
+        return Err(ProxyError::client(status, reason));
+    }
+    let path = match &cx.route.prefix {
+        Some(prefix) => prefix.replace(cx.forwarded_path),
+        None => cx.forwarded_path.into(),
+    };
+    request.edits.path = (path != cx.head.path).then(|| path.into_owned());
+    Ok(())
+}
+
+/// Keeps shared caches from storing a response with headers that are meant for one client.
+pub(super) fn on_response(response: &mut Response<'_>) {
+    let needs_directive = response.is_personal
+        && match response.source {
+            // The backend's own directive counts only if the route leaves it in place.
+            ResponseSource::Backend(head) => {
+                head.status != 101
+                    && (response.edits.replaces("Cache-Control") || !is_private(head.fields))
+            }
+            ResponseSource::Local(Reply::Redirect { .. } | Reply::Fixed(_)) => true,
+            // These already have `no-store`.
+            ResponseSource::Local(Reply::Error(_) | Reply::Relayed(_)) => false,
+        };
+    if needs_directive {
+        response.added.add("Cache-Control", b"private");
+    }
+}

@@ -1,0 +1,86 @@
+//! What filters can see and change in a response.
+
+use std::borrow::Cow;
+
+use crate::http::body::BodyFilter;
+use crate::http::compression::Change;
+use crate::http::edits::Edits;
+use crate::http::grpc::GrpcStatus;
+use crate::http::header_list::HeaderList;
+use crate::http::local::RateLimit;
+use crate::http::message::ResponseHead;
+use crate::proxy::http::error::ProxyError;
+use crate::proxy::http::reply::Reply;
+use crate::proxy::worker_context::WorkerContext;
+
+/// Where a response comes from.
+#[derive(Clone, Copy)]
+pub(in crate::proxy::http) enum ResponseSource<'r> {
+    /// The head as the backend sent it.
+    Backend(&'r ResponseHead<'r>),
+    Local(&'r Reply),
+}
+
+/// A response on its way to the client. Its source is immutable, and the other fields are the edits
+/// that the encoder applies to it.
+pub(in crate::proxy::http) struct Response<'r> {
+    pub(in crate::proxy::http) source: ResponseSource<'r>,
+    /// The worker that sends it.
+    pub(in crate::proxy::http) worker: &'r WorkerContext,
+    /// Headers to append.
+    pub(in crate::proxy::http) added: HeaderList,
+    /// `added` has headers for this client alone, so shared caches must not store the response.
+    pub(in crate::proxy::http) is_personal: bool,
+    /// The route's `response_headers`. [`Edits::withhold`] removes more of the source's headers.
+    pub(in crate::proxy::http) edits: Cow<'r, Edits>,
+    /// How a backend's head changes for its content encoding.
+    pub(in crate::proxy::http) encoding: Option<Change>,
+    /// Transforms a backend's body.
+    pub(in crate::proxy::http) body_filter: Option<Box<dyn BodyFilter>>,
+    /// The rate limits that a local response reports.
+    pub(in crate::proxy::http) limits: Vec<RateLimit<'r>>,
+    /// The basic auth realm for a local 401.
+    pub(in crate::proxy::http) realm: Option<&'r str>,
+    /// The gRPC status that replaces an error page.
+    pub(in crate::proxy::http) grpc_status: Option<GrpcStatus>,
+}
+
+impl<'r> Response<'r> {
+    pub(in crate::proxy::http) fn new(
+        source: ResponseSource<'r>,
+        edits: &'r Edits,
+        worker: &'r WorkerContext,
+    ) -> Self {
+        Response {
+            source,
+            worker,
+            added: HeaderList::default(),
+            is_personal: false,
+            edits: Cow::Borrowed(edits),
+            encoding: None,
+            body_filter: None,
+            limits: Vec::new(),
+            realm: None,
+            grpc_status: None,
+        }
+    }
+
+    /// The backend's head, if the response is proxied.
+    pub(super) fn backend_head(&self) -> Option<&'r ResponseHead<'r>> {
+        let ResponseSource::Backend(head) = self.source else { return None };
+        Some(head)
+    }
+
+    /// The error, if the response is an error of this proxy.
+    pub(super) fn error(&self) -> Option<ProxyError> {
+        let ResponseSource::Local(Reply::Error(error)) = self.source else { return None };
+        Some(*error)
+    }
+
+    /// Keeps the route's edits from changing the headers for which `is_exempt` returns true.
+    pub(super) fn exempt_from_edits(&mut self, is_exempt: impl Fn(&str) -> bool) {
+        if let Cow::Owned(edits) = self.edits.sparing(is_exempt) {
+            self.edits = Cow::Owned(edits);
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! Sticky sessions: binds a request to its client's backend, and sets the cookie that records it.
+
+use std::sync::Arc;
+
+use crate::base::time;
+use crate::http::client::Scheme;
+use crate::proxy::http::request::Request;
+use crate::proxy::http::route::{Action, Groups, Route};
+use crate::proxy::http::sticky::Binding;
+use crate::upstream::{Choice, Pool};
+
+use super::context::HeadersContext;
+use super::response::Response;
+
+pub(super) fn on_headers(cx: &HeadersContext<'_>, request: &mut Request) {
+    let (Some(sticky), Action::Forward(groups)) = (&cx.route.sticky, &cx.route.action) else {
+        return;
+    };
+    let (choice, now) = (Choice::of(request.client), (time::unix_ms() / 1000) as u32);
+    let binding = sticky
+        .read(cx.head.fields, &choice, now, |backend| groups.pools().any(|pool| pool.has(backend)));
+    request.binding = Some(binding);
+}
+
+pub(super) fn on_response(request: &Request, response: &mut Response<'_>) {
+    let sticky = request.route.as_ref().and_then(|route| route.sticky.as_ref());
+    if let (Some(sticky), Some(binding), Some(head)) =
+        (sticky, &request.binding, response.backend_head())
+    {
+        let (is_secure, worker) = (request.origin().scheme == Scheme::Https, response.worker);
+        let nonce = || worker.http.lock().nonce();
+        response.is_personal |=
+            sticky.set_cookie(&mut response.added, binding, head.status, is_secure, nonce);
+    }
+}
+
+/// The pool of the group to which `binding` ties the client, if that group has a weight and a
+/// usable backend.
+pub(in crate::proxy::http) fn sticky_pool<'r>(
+    binding: &Binding,
+    route: &Route,
+    groups: &'r Groups,
+) -> Option<&'r Arc<Pool>> {
+    if let Binding::Hash(mut hash) = *binding {
+        return groups.pick(|bound| {
+            let index = ((hash >> 32) * u64::from(bound)) >> 32;
+            hash = hash.rotate_left(32);
+            index as u32
+        });
+    }
+    let (backend, group) = binding.placement()?;
+    let is_same_group = |pool: &&Arc<Pool>| route.group_of(pool) == group;
+    let with_backend = || groups.pools().filter(|pool| pool.has(backend));
+    // The backend may be in two groups, may have moved to another group, or may be gone.
+    let pool = with_backend().find(is_same_group).or_else(|| with_backend().next());
+    pool.or_else(|| groups.pools().find(is_same_group)).filter(|pool| pool.has_hope())
+}

@@ -1,0 +1,105 @@
+//! What follows the head of a response: the rest of both bodies, or a tunnel.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::task::{Poll, ready};
+
+use crate::base::time;
+use crate::net::{self, ByteCounter as _, RelayEnd, RelayOptions};
+use crate::proxy::http::bandwidth::ClientBandwidth;
+use crate::proxy::http::disposition::Disposition;
+use crate::proxy::http::error::ProxyError;
+use crate::proxy::http::fetch::Attempt;
+use crate::proxy::http::filter::RequestContext;
+use crate::proxy::http::respond::Download;
+use crate::proxy::http::stream::{BodyError, Pump};
+use crate::proxy::live_connection::Activity;
+use crate::proxy::outcome::{Outcome, Reason};
+
+/// Streams both bodies until the response has ended.
+///
+/// # Errors
+/// The response is incomplete. Its status was already sent, so that of the error is not used.
+pub(super) async fn stream_bodies(
+    cx: &mut RequestContext<'_>,
+    attempt: &mut Attempt<'_>,
+    download: &mut Download,
+) -> Result<(), ProxyError> {
+    let (timeouts, mut pump) = (cx.timeouts(), Pump::new(attempt.pacers()));
+    // The body may end immediately, so the clock is read only before the first wait.
+    let mut last_activity = None;
+    let mut watches_client = true;
+    poll_fn(|task| {
+        if let Some(reason) = attempt.lease.cut_reason(|| attempt.started) {
+            return Poll::Ready(Err(reason.into()));
+        }
+        cx.record.report(Activity::Relaying, |_| ());
+        let mut has_uploaded = false;
+        if let Some(body) = &mut cx.request.body {
+            let uploaded = attempt.upload.poll(task, cx.client, attempt.backend, body);
+            cx.record.moved(attempt.upload.take_progress(body), 0);
+            match uploaded {
+                Ok(is_active) => has_uploaded = is_active,
+                // A gRPC backend might wait for the rest of the request forever.
+                Err(error) if cx.request.grpc.is_some() => return Poll::Ready(Err(error.into())),
+                // The response is already on its way, so the request's error no longer matters.
+                Err(_) => {}
+            }
+        }
+        let (from, to) = (&mut *attempt.backend, &mut *cx.client);
+        let polled = pump.poll(task, (from, &mut download.reader), (to, &mut download.writer));
+        download.record(&cx.record, cx.request);
+        if polled.is_ready() {
+            return polled.map_err(|error| match error {
+                BodyError::Write => ProxyError::CLIENT_GONE,
+                _ => ProxyError::upstream(502, Reason::AnswerTruncated),
+            });
+        }
+        let last_activity = match (last_activity, pump.take_active() || has_uploaded) {
+            (Some(last_activity), false) => last_activity,
+            _ => {
+                let now = time::now();
+                cx.timer.set(timeouts.due(now, timeouts.idle()));
+                *last_activity.insert(now)
+            }
+        };
+        // A response may pause for hours, during which no write would detect a disconnection.
+        if watches_client && (attempt.upload.is_complete() || cx.client.is_shared()) {
+            match cx.client.poll_gone(task, last_activity) {
+                Poll::Ready(true) => return Poll::Ready(Err(ProxyError::CLIENT_GONE)),
+                Poll::Ready(false) => watches_client = false,
+                Poll::Pending => {}
+            }
+        }
+        ready!(cx.timer.poll(task));
+        Poll::Ready(Err(ProxyError::proxy(504, timeouts.reason(time::now(), Reason::IdleTimeout))))
+    })
+    .await
+}
+
+/// Relays bytes in both directions after a protocol switch, and records how that ended.
+pub(super) async fn tunnel(cx: &mut RequestContext<'_>, attempt: &mut Attempt<'_>) -> Disposition {
+    let (rule, lease, bandwidth) = (cx.rule, attempt.lease, attempt.bandwidth);
+    let [rule_upload, route_upload] = bandwidth.map_or([None; 2], ClientBandwidth::upload);
+    let [rule_download, route_download] = bandwidth.map_or([None; 2], ClientBandwidth::download);
+    let options = RelayOptions {
+        idle_timeout: rule.plan.idle_timeout,
+        keepalive: Some(&rule.pool.plan().tcp.keepalive),
+        upload: [rule_upload, lease.upload()],
+        download: [rule_download, lease.download()],
+        one_task: true,
+    };
+    let route_pacers = [route_upload, route_download];
+    let (client, backend) = (&mut *cx.client, &mut *attempt.backend);
+    let relay = net::relay_paced(client, backend, options, route_pacers, &cx.record);
+    let end = lease.unless_cut(attempt.started, pin!(relay)).await;
+    let outcome = match &end {
+        Ok(end) => Outcome::from(end),
+        Err(reason) => Outcome::from(*reason),
+    };
+    cx.record.finish_as(outcome.reason.into(), outcome.side);
+    match end {
+        Ok(RelayEnd::Done { .. }) => Disposition::Ended(outcome),
+        _ => Disposition::Reset(outcome),
+    }
+}

@@ -1,0 +1,101 @@
+//! The state of a gRPC call: the client's deadline, and the status with which the call ended.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
+use std::time::Duration;
+
+use ::http::{HeaderMap, HeaderValue};
+
+use crate::http::grpc::{Call, GrpcStatus};
+use crate::http::message::Field;
+use crate::proxy::outcome::{Outcome, Reason, Side};
+
+use super::error::RequestReason;
+
+/// Stored while the status is unknown.
+const NO_STATUS: u8 = u8::MAX;
+
+/// A request that is a gRPC call. Clones share the status, which may arrive last, in the trailers.
+#[derive(Clone, Debug)]
+pub(super) struct GrpcCall {
+    pub(super) call: Call,
+    status: Arc<AtomicU8>,
+}
+
+impl GrpcCall {
+    pub(super) fn new(fields: &[Field<'_>]) -> Self {
+        GrpcCall { call: Call::by(fields), status: Arc::new(AtomicU8::new(NO_STATUS)) }
+    }
+
+    pub(super) fn status(&self) -> Option<GrpcStatus> {
+        GrpcStatus::ALL.get(usize::from(self.status.load(Relaxed))).copied()
+    }
+
+    pub(super) fn set_status(&self, status: GrpcStatus) {
+        self.status.store(status.number(), Relaxed);
+    }
+
+    /// Takes the status from the headers or trailers of the response, if they have one.
+    pub(super) fn set_status_from<'f>(&self, mut fields: impl Iterator<Item = Field<'f>>) {
+        if let Some(status) = fields.find_map(|field| GrpcStatus::by(&[field])) {
+            self.set_status(status);
+        }
+    }
+
+    /// The HTTP status by which to evaluate a backend whose response had `http_status`.
+    pub(super) fn health_status(&self, http_status: u16) -> u16 {
+        self.status().map_or(http_status, |status| self.call.judge(status))
+    }
+
+    /// The status of a call that took `total`, and is logged with `status`, `reason` and `side`.
+    pub(super) fn outcome(
+        &self,
+        total: Duration,
+        status: u16,
+        reason: RequestReason,
+        side: Side,
+    ) -> GrpcStatus {
+        use Reason::{GrpcTimeout, IdleTimeout, RequestTimeout};
+        self.status().unwrap_or_else(|| match (reason, side) {
+            // The response is not gRPC, so this is what the client derives from it.
+            _ if !matches!(status, 0 | 200 | 499) => GrpcStatus::of_http(status),
+            (RequestReason::Connection(Reason::Ok), _) => GrpcStatus::Unknown,
+            // Most clients cancel a call themselves when its deadline passes.
+            _ if self.call.has_run_out(total) => GrpcStatus::DeadlineExceeded,
+            (RequestReason::Connection(RequestTimeout | IdleTimeout | GrpcTimeout), _) => {
+                GrpcStatus::DeadlineExceeded
+            }
+            (_, Side::Client) => GrpcStatus::Cancelled,
+            (_, Side::Proxy | Side::Upstream) => GrpcStatus::Unavailable,
+        })
+    }
+
+    /// The trailers for a response that was aborted with `outcome` after `total`.
+    pub(super) fn abort_trailers(&self, total: Duration, outcome: Outcome) -> HeaderMap {
+        let status = self.outcome(total, 0, outcome.reason.into(), outcome.side);
+        let mut trailers = HeaderMap::new();
+        trailers.insert("grpc-status", u16::from(status.number()).into());
+        trailers.insert("grpc-message", HeaderValue::from_static("the response was truncated"));
+        trailers
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_status_is_derived_from_how_the_call_ended() {
+        let call = GrpcCall::new(&[Field { name: "grpc-timeout", value: b"10S" }]);
+        let ended = |seconds, status, reason: Reason, side| {
+            call.outcome(Duration::from_secs(seconds), status, reason.into(), side)
+        };
+        assert_eq!(ended(1, 200, Reason::Ok, Side::Client), GrpcStatus::Unknown);
+        assert_eq!(ended(1, 502, Reason::Ok, Side::Client), GrpcStatus::Unavailable);
+        assert_eq!(ended(1, 200, Reason::ClientGone, Side::Client), GrpcStatus::Cancelled);
+        assert_eq!(ended(9, 200, Reason::ClientGone, Side::Client), GrpcStatus::DeadlineExceeded);
+        assert_eq!(ended(1, 200, Reason::AnswerTruncated, Side::Upstream), GrpcStatus::Unavailable);
+        call.set_status(GrpcStatus::NotFound);
+        assert_eq!(ended(9, 200, Reason::ClientGone, Side::Client), GrpcStatus::NotFound);
+    }
+}

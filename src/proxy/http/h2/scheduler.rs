@@ -1,0 +1,260 @@
+//! Polls the requests of one connection in the order in which they were woken.
+//!
+//! ```text
+//!   socket, timer, connection ── wake ──▶ queue ── poll_next, a limited number per turn ──▶ request
+//!                                           └── the rest ──▶ next turn, after the reactor
+//! ```
+//!
+//! A turn ends before tokio's cooperative budget runs out. tokio wakes the operations that it
+//! deferred in reverse order, so with hundreds of requests the first ones would always come last.
+
+use std::collections::VecDeque;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, Wake, Waker};
+
+use parking_lot::Mutex;
+
+/// tokio allows 128 reads and writes per poll of a task, and the connection needs some of them.
+const POLLS_PER_TURN: usize = 32;
+/// Slots that an idle connection keeps for later requests.
+const SPARE_SLOTS: usize = 16;
+/// The queue entry for the connection itself.
+const CONNECTION: usize = usize::MAX;
+
+/// The request futures of one connection.
+pub(super) struct Scheduler<F> {
+    slots: Vec<Slot<F>>,
+    free: Vec<usize>,
+    queue: Arc<Queue>,
+    connection: Arc<SlotWaker>,
+    /// Polls left in this turn.
+    budget: usize,
+    /// Queue entries to process before the connection is polled. What a request has sent must be
+    /// flushed before that request is polled again.
+    due: Option<usize>,
+}
+
+struct Slot<F> {
+    request: Option<Pin<Box<F>>>,
+    signal: Arc<SlotWaker>,
+    waker: Waker,
+}
+
+/// Adds its slot to the queue when it is woken.
+struct SlotWaker {
+    slot: usize,
+    is_queued: AtomicBool,
+    queue: Arc<Queue>,
+}
+
+#[derive(Default)]
+struct Queue(Mutex<Waiting>);
+
+#[derive(Default)]
+struct Waiting {
+    slots: VecDeque<usize>,
+    /// The connection's task, while it waits for an entry.
+    task: Option<Waker>,
+}
+
+impl SlotWaker {
+    fn new(slot: usize, queue: &Arc<Queue>) -> Arc<SlotWaker> {
+        Arc::new(SlotWaker { slot, is_queued: AtomicBool::new(false), queue: Arc::clone(queue) })
+    }
+}
+
+impl Wake for SlotWaker {
+    fn wake(self: Arc<Self>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        if self.is_queued.swap(true, Ordering::AcqRel) {
+            return;
+        }
+        let task = {
+            let mut waiting = self.queue.0.lock();
+            waiting.slots.push_back(self.slot);
+            waiting.task.take()
+        };
+        if let Some(task) = task {
+            task.wake();
+        }
+    }
+}
+
+impl<F: Future> Scheduler<F> {
+    pub(super) fn new() -> Self {
+        let queue = Arc::<Queue>::default();
+        let connection = SlotWaker::new(CONNECTION, &queue);
+        Scheduler {
+            slots: Vec::new(),
+            free: Vec::new(),
+            queue,
+            connection,
+            budget: POLLS_PER_TURN,
+            due: None,
+        }
+    }
+
+    /// The waker for the connection itself. It is always polled after its requests, so their writes
+    /// need not wake its task.
+    pub(super) fn waker(&self) -> Waker {
+        Arc::clone(&self.connection).into()
+    }
+
+    /// Queues every request, for an event that woke only the connection's task.
+    pub(super) fn wake_all(&self) {
+        let live = self.slots.iter().filter(|slot| slot.request.is_some());
+        live.for_each(|slot| slot.waker.wake_by_ref());
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.free.len() == self.slots.len()
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.slots.len() - self.free.len()
+    }
+
+    /// Adds a request. The caller must call [`Scheduler::poll_next`] afterwards.
+    pub(super) fn push(&mut self, request: Pin<Box<F>>) {
+        let slot = self.free.pop().unwrap_or_else(|| {
+            let slot = self.slots.len();
+            let signal = SlotWaker::new(slot, &self.queue);
+            self.slots.push(Slot { request: None, waker: Arc::clone(&signal).into(), signal });
+            slot
+        });
+        let free = &mut self.slots[slot];
+        free.request = Some(request);
+        // The task is running, so it needs no wakeup.
+        self.queue.0.lock().task = None;
+        free.waker.wake_by_ref();
+    }
+
+    /// Resets the budget. Call this each time the connection's task is polled.
+    pub(super) fn begin_turn(&mut self) {
+        self.budget = POLLS_PER_TURN;
+    }
+
+    /// Resets the budget so that every request can be polled in this turn.
+    pub(super) fn begin_full_turn(&mut self) {
+        self.budget = POLLS_PER_TURN + self.len();
+    }
+
+    /// Ready with the output of the next request that ends, or with `None` if there are no requests.
+    /// Pending if none is queued or the turn is over. The caller must poll the connection next.
+    pub(super) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<F::Output>> {
+        while let Some(slot) = self.next_slot(cx) {
+            if slot == CONNECTION {
+                self.connection.is_queued.store(false, Ordering::Release);
+                continue;
+            }
+            // Wakers may outlive their requests.
+            let Some(Slot { request, signal, waker }) = self.slots.get_mut(slot) else { continue };
+            signal.is_queued.store(false, Ordering::Release);
+            let Some(running) = request else { continue };
+            let polled = running.as_mut().poll(&mut Context::from_waker(waker));
+            self.budget = self.budget.saturating_sub(1);
+            if let Poll::Ready(ended) = polled {
+                *request = None;
+                self.free.push(slot);
+                if self.is_empty() && self.slots.len() > SPARE_SLOTS {
+                    (self.slots, self.free) = (Vec::new(), Vec::new());
+                }
+                return Poll::Ready(Some(ended));
+            }
+        }
+        if self.is_empty() { Poll::Ready(None) } else { Poll::Pending }
+    }
+
+    /// The next queued slot. After `None`, the task is woken when there is one.
+    fn next_slot(&mut self, cx: &mut Context<'_>) -> Option<usize> {
+        let mut waiting = self.queue.0.lock();
+        let due = self.due.unwrap_or(waiting.slots.len());
+        if due > 0 && self.budget > 0 {
+            self.due = Some(due - 1);
+            return waiting.slots.pop_front();
+        }
+        self.due = None;
+        waiting.slots.retain(|slot| *slot != CONNECTION);
+        self.connection.is_queued.store(false, Ordering::Release);
+        if waiting.slots.is_empty() {
+            waiting.task = Some(cx.waker().clone());
+        } else {
+            drop(waiting);
+            // Yield, so that socket events are processed first.
+            let _ = pin!(tokio::task::yield_now()).poll(cx);
+        }
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+    use std::future::poll_fn;
+    use std::rc::Rc;
+
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::{TcpListener, TcpStream};
+
+    use super::*;
+
+    /// Runs all requests to completion.
+    async fn run<F: Future>(requests: &mut Scheduler<F>) {
+        loop {
+            let next = poll_fn(|cx| {
+                requests.begin_turn();
+                requests.poll_next(cx)
+            });
+            if next.await.is_none() {
+                break;
+            }
+        }
+    }
+
+    /// 400 reads are far more than tokio allows in one poll.
+    #[tokio::test]
+    async fn every_request_is_polled_once_before_any_is_polled_twice() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (order, mut requests) = (Rc::new(RefCell::new(Vec::new())), Scheduler::new());
+        let mut clients = Vec::new();
+        for nth in 0..400 {
+            let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+            let (mut accepted, _) = listener.accept().await.unwrap();
+            accepted.write_all(b"both").await.unwrap();
+            client.readable().await.unwrap();
+            clients.push(accepted);
+            let order = Rc::clone(&order);
+            requests.push(Box::pin(async move {
+                for _ in 0..2 {
+                    client.read_exact(&mut [0; 2]).await.unwrap();
+                    order.borrow_mut().push(nth);
+                    tokio::task::yield_now().await;
+                }
+            }));
+        }
+        run(&mut requests).await;
+        let order = order.borrow();
+        assert_eq!(order.len(), 800);
+        assert!(order[..400].iter().copied().eq(0..400), "{:?}", &order[..400]);
+        assert!(requests.is_empty() && requests.slots.is_empty());
+    }
+
+    #[tokio::test]
+    async fn a_pending_request_causes_no_extra_polls() {
+        let (mut requests, mut polls) = (Scheduler::new(), 0);
+        requests.push(Box::pin(std::future::pending::<()>()));
+        let waiting = poll_fn(|cx| {
+            polls += 1;
+            requests.begin_turn();
+            requests.poll_next(cx)
+        });
+        assert!(tokio::time::timeout(std::time::Duration::from_millis(20), waiting).await.is_err());
+        // The second poll is for the timeout.
+        assert_eq!(polls, 2);
+    }
+}

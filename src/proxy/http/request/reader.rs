@@ -1,0 +1,200 @@
+//! Turns a received head into a [`Request`]: identifies the client, finds the route, and runs the
+//! filters that decide from the head alone.
+
+use std::sync::Arc;
+use std::task::Context;
+
+use crate::base::ClientAddr;
+use crate::http::client::{Connection, Origin};
+use crate::http::error::HeadError;
+use crate::http::h2::PREFACE;
+use crate::http::head::{FieldSpace, HeadLimits, PROXY_BYTES, lower_version, worth_reading};
+use crate::http::message::{Field, Framing, RequestHead};
+use crate::http::partial::read_partial;
+use crate::http::request::parse_request;
+use crate::http::{path, request_id};
+use crate::proxy::http::error::{ProxyError, RequestReason};
+use crate::proxy::http::fetch::UploadError;
+use crate::proxy::http::filter::HeadersContext;
+use crate::proxy::http::rule::HttpRule;
+use crate::proxy::http::stream::{BodyReader, BodyRules, BodyStart, RequestBody};
+use crate::proxy::outcome::Reason;
+use crate::proxy::rule::{Rule, Snapshot};
+use crate::proxy::worker_context::WorkerContext;
+
+use super::Request;
+
+/// Upper bound on `max_header`: a stream's read buffer holds a head of at most 46 KiB.
+const MAX_HEAD: usize = 46 * 1024 - PROXY_BYTES;
+
+/// What the bytes on an HTTP/1 connection turned out to be.
+pub(in crate::proxy::http) enum Read {
+    /// An incomplete head.
+    Partial,
+    Request(Box<Request>),
+    /// The HTTP/2 connection preface.
+    Http2,
+}
+
+/// Reads the requests of one connection.
+pub(in crate::proxy::http) struct RequestReader<'c> {
+    pub(in crate::proxy::http) connection: Connection,
+    /// The peer's address, including its port.
+    pub(in crate::proxy::http) client: ClientAddr,
+    /// The identity in the client's certificate.
+    pub(in crate::proxy::http) identity: Option<&'c str>,
+    pub(in crate::proxy::http) rule: &'c Rule,
+    pub(in crate::proxy::http) http: &'c HttpRule,
+    pub(in crate::proxy::http) worker: &'c WorkerContext,
+    pub(in crate::proxy::http) snapshot: &'c Snapshot,
+    /// Whether the HTTP/2 preface is accepted, which is only at the start of a connection.
+    pub(in crate::proxy::http) accepts_http2: bool,
+}
+
+impl RequestReader<'_> {
+    /// Reads the HTTP/1 request at the start of `bytes`, of which `seen` were passed before.
+    /// Returns how many bytes it consumed, and what they were.
+    pub(in crate::proxy::http) fn read_http1(
+        &self,
+        cx: &mut Context<'_>,
+        bytes: &mut [u8],
+        seen: &mut usize,
+    ) -> (usize, Read) {
+        let limits = self.limits();
+        if !worth_reading(bytes, std::mem::replace(seen, bytes.len()), &limits) {
+            return (0, Read::Partial);
+        }
+        let mut space = FieldSpace::new();
+        let error = match parse_request(bytes, &mut space, &limits) {
+            Ok(None) => return (0, Read::Partial),
+            Ok(Some(head)) => {
+                let mut used = 0;
+                let start = BodyStart::Http1 { bytes: &bytes[head.length..], used: &mut used };
+                let request = self.read(cx, &head, start);
+                return (head.length + used, Read::Request(request));
+            }
+            Err(error) => error,
+        };
+        if self.accepts_http2 && bytes.starts_with(&PREFACE[..bytes.len().min(PREFACE.len())]) {
+            return (0, if bytes.len() < PREFACE.len() { Read::Partial } else { Read::Http2 });
+        }
+        if error == HeadError::VersionNotSupported && lower_version(bytes) {
+            return self.read_http1(cx, bytes, &mut 0);
+        }
+        (bytes.len(), Read::Request(self.malformed(error, &read_partial(bytes))))
+    }
+
+    /// The request with this `head`. The part of its body that has arrived is buffered.
+    pub(in crate::proxy::http) fn read(
+        &self,
+        cx: &mut Context<'_>,
+        head: &RequestHead<'_>,
+        body: BodyStart<'_>,
+    ) -> Box<Request> {
+        let origin = Origin::new(self.connection, head, &self.http.trusted);
+        let generated;
+        let id = match Some(head.fields).filter(|_| origin.trusted).and_then(request_id::given) {
+            Some(given) => given,
+            None => {
+                generated = self.worker.http.lock().request_id();
+                generated.as_str()
+            }
+        };
+        let client = match origin.client == self.connection.peer.to_canonical() {
+            true => self.client,
+            false => ClientAddr((origin.client, 0).into()),
+        };
+        let is_logged = self.snapshot.access_log.is_some();
+        let mut request = Request::new(head, &origin, id, client, is_logged);
+        request.rejection = self.route(head, &origin, &mut request).err();
+        self.start_body(cx, &mut request, body);
+        request
+    }
+
+    /// The request for a head that failed validation.
+    pub(in crate::proxy::http) fn malformed(
+        &self,
+        error: HeadError,
+        partial: &RequestHead<'_>,
+    ) -> Box<Request> {
+        Request::malformed(error.into(), partial, (self.client, self.connection), self.worker)
+    }
+
+    /// The rule's limits on a request head.
+    pub(in crate::proxy::http) fn limits(&self) -> HeadLimits {
+        HeadLimits { head: self.http.options.max_header.min(MAX_HEAD), ..HeadLimits::default() }
+    }
+
+    /// Finds the route and runs [`Filter::on_headers`](crate::proxy::http::filter::Filter::on_headers).
+    fn route(
+        &self,
+        head: &RequestHead<'_>,
+        origin: &Origin<'_>,
+        request: &mut Request,
+    ) -> Result<(), ProxyError> {
+        if self.snapshot.bans.load().refuses(origin.client) {
+            return Err(ProxyError::client(403, Reason::Banned));
+        }
+        let normal_path = path::normalize(head.path)
+            .map_err(|_| ProxyError::client(400, RequestReason::BadPath))?;
+        let (trusted_fields, mut routed_head);
+        routed_head = *head;
+        if !origin.trusted && self.http.matches_trusted_header {
+            let needs_trust =
+                |field: &&Field<'_>| self.http.identity_headers.needs_trust(field.name);
+            trusted_fields =
+                Vec::from_iter(head.fields.iter().filter(|f| !needs_trust(f)).copied());
+            routed_head.fields = &trusted_fields;
+        }
+        let index = self.http.router.find(&routed_head, &normal_path);
+        let route = index.map(|index| &self.http.routes[index]).or(self.http.fallback.as_ref());
+        let route = route.ok_or_else(|| ProxyError::client(404, Reason::NoRoute))?;
+        request.route = Some(Arc::clone(route));
+        // An auth service evaluates the path with its dot segments resolved, so the backend must
+        // not get a chance to read them as names.
+        let is_normalized = route.options.normalize_path
+            || route.has_forward_auth() && path::has_dot_segments(head.path);
+        let cx = HeadersContext {
+            head,
+            routed_head: &routed_head,
+            origin,
+            normal_path: &normal_path,
+            forwarded_path: if is_normalized { &normal_path } else { head.path },
+            identity: self.identity,
+            rule: self.rule,
+            http: self.http,
+            route,
+        };
+        route.filters.iter().try_for_each(|filter| filter.on_headers(&cx, request))
+    }
+
+    fn start_body(&self, cx: &mut Context<'_>, request: &mut Request, start: BodyStart<'_>) {
+        if !matches!(start, BodyStart::Http2(_)) && request.head.body == Framing::None {
+            return;
+        }
+        let route = request.route.as_deref();
+        let rules = BodyRules {
+            max_length: route.map_or(&self.http.options, |route| &route.options).max_body,
+            max_header: self.http.options.max_header,
+            has_metadata: false,
+            edits: route.map(|route| Arc::clone(&route.request_edits.edits)),
+            // Most backends use HTTP/1, and which one gets the request is not known yet.
+            keeps_chunks: true,
+        };
+        let Some(reader) = BodyReader::new(request.head.body, &start, rules) else { return };
+        let mut body = RequestBody::new(reader);
+        let forwarding = route.filter(|route| route.forwards() && request.rejection.is_none());
+        // Under a bandwidth limit, the bytes that have arrived wait for their turn like the rest.
+        let is_paced = forwarding.is_some_and(|route| {
+            route.paces_uploads || self.rule.plan.bandwidth.client.upload.is_some()
+        });
+        if !is_paced && let Err(error) = body.read_start(cx, start) {
+            if forwarding.is_some() {
+                request.rejection = Some(UploadError::of(error).into());
+            }
+            request.keep_alive = false;
+            return;
+        }
+        request.body = Some(body);
+    }
+}

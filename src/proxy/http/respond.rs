@@ -1,0 +1,251 @@
+//! Sends the head of a response. Every response, proxied or local, leaves through [`send_response`].
+
+use std::borrow::Cow;
+use std::task::Context;
+use std::time::Instant;
+
+use crate::base::time;
+use crate::http::accept::Accept;
+use crate::http::body::Frame;
+use crate::http::edits::Values;
+use crate::http::forward::{ClientFraming, ResponseHop, write_response};
+use crate::http::head::HeadLimits;
+use crate::http::local::{LocalHop, LocalResponse};
+use crate::http::message::{Framing, ResponseHead, Version};
+use crate::net::ByteCounter as _;
+
+use super::error::RequestReason;
+use super::filter::{Filter, RequestContext, Response, ResponseSource};
+use super::record::RequestRecord;
+use super::reply::Reply;
+use super::request::Request;
+use super::stream::{BodyError, BodyReader, BodyRules, BodyStart, BodyWriter, OutgoingHead};
+
+/// The `Allow` header of a 405. No route rejects these methods.
+const ALLOWED_METHODS: [&str; 7] = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"];
+
+/// A response to send.
+pub(super) struct Outgoing<'r, 'b> {
+    pub(super) source: ResponseSource<'r>,
+    /// Where the body of a backend's response starts.
+    pub(super) body: BodyStart<'b>,
+    /// A bandwidth limit applies, so none of that body is sent with the head.
+    pub(super) is_paced: bool,
+    /// The client may send another request, unless the framing of the response prevents it.
+    pub(super) keep_alive: bool,
+    /// When the response became available.
+    pub(super) at: Instant,
+}
+
+impl<'r> Outgoing<'r, '_> {
+    /// An interim or local response, which has no body to read from a backend.
+    pub(super) fn without_body(source: ResponseSource<'r>, keep_alive: bool) -> Self {
+        Outgoing { source, body: BodyStart::None, is_paced: false, keep_alive, at: time::now() }
+    }
+}
+
+/// A response whose head was passed to the client's stream.
+pub(super) struct Sent {
+    pub(super) framing: ClientFraming,
+    /// The body of a backend's response, of which the first frame was sent.
+    pub(super) download: Option<Download>,
+    /// Whether the stream accepted the write.
+    pub(super) is_written: bool,
+}
+
+/// The body of a backend's response on its way to the client.
+pub(super) struct Download {
+    pub(super) reader: BodyReader,
+    pub(super) writer: BodyWriter,
+    /// Bytes of content that were recorded.
+    recorded: u64,
+}
+
+impl Download {
+    /// Records the content that was sent since the last call, and the gRPC status in the trailers.
+    pub(super) fn record(&mut self, record: &RequestRecord<'_>, request: &Request) {
+        let length = self.writer.filtered_length().unwrap_or(self.reader.length());
+        if length > self.recorded {
+            record.moved(0, length - std::mem::replace(&mut self.recorded, length));
+        }
+        if let (Some(call), Some(trailers)) = (&request.grpc, self.reader.trailers()) {
+            call.set_status_from(trailers.iter());
+        }
+    }
+}
+
+/// Runs the route's response filters, then sends the head with as much of the body as is available.
+/// Interim responses skip the filters.
+///
+/// # Errors
+/// The start of a backend's body is invalid. Nothing was sent then.
+pub(super) fn send_response(
+    task: &mut Context<'_>,
+    cx: &mut RequestContext<'_>,
+    Outgoing { source, body, is_paced, keep_alive, at }: Outgoing<'_, '_>,
+) -> Result<Sent, RequestReason> {
+    let request = &*cx.request;
+    let (filters, edits) = match request.route.as_deref() {
+        Some(route) => (&*route.filters, &route.response_edits),
+        None => (Filter::UNROUTED, &cx.http.response_edits),
+    };
+    let status = match source {
+        ResponseSource::Backend(head) => head.status,
+        ResponseSource::Local(reply) => reply.outcome().0,
+    };
+    let is_final = status >= 200 || status == 101;
+    let mut response = Response::new(source, &edits.edits, &cx.session.listener.worker);
+    if is_final {
+        filters.iter().for_each(|filter| filter.on_response(request, &mut response));
+    }
+
+    let values = |out: &mut Vec<u8>, index: usize| {
+        edits.write(out, index, &request.values(cx.facts.identity()));
+    };
+    let encoder = Encoder { cx, response: &response, values: &values, keep_alive };
+    let mut head = OutgoingHead::for_stream(cx.client);
+    let (framing, local_body) = encoder.encode(&mut head);
+
+    let filter = response.body_filter.take();
+    let coding = response.encoding.as_ref().filter(|_| filter.is_some());
+    let coding = coding.and_then(|change| change.coding);
+    let mut reader = match source {
+        ResponseSource::Backend(head) => {
+            let rules = BodyRules {
+                max_header: HeadLimits::for_responses(cx.http.options.max_header).head,
+                has_metadata: request.grpc.is_some(),
+                keeps_chunks: request.head.version == Version::Http11 && filter.is_none(),
+                ..BodyRules::default()
+            };
+            BodyReader::new(head.body, &body, rules)
+        }
+        ResponseSource::Local(_) => None,
+    };
+    let mut writer = BodyWriter::new(cx.client, framing.framing, reader.as_mut(), filter);
+    let client = &mut *cx.client;
+    let written = match &mut reader {
+        None => {
+            let frame = Frame { data: &local_body, trailers: None, end: true };
+            writer.start(task, client, head, (!local_body.is_empty()).then_some(frame))
+        }
+        Some(reader) => {
+            let body = if is_paced { BodyStart::None } else { body };
+            let start = |task: &mut Context<'_>, frame: Frame<'_>| {
+                writer.start(task, client, head, Some(frame))
+            };
+            match reader.read_start(task, body, start) {
+                Ok(Err(BodyError::Filter)) | Err(_) => return Err(RequestReason::BadResponseChunk),
+                Ok(written) => written,
+            }
+        }
+    };
+
+    if is_final {
+        cx.record.response_started(status, at, coding);
+    }
+    if written.is_ok() && !local_body.is_empty() {
+        cx.record.moved(0, local_body.len() as u64);
+    }
+    let mut download = reader.map(|reader| Download { reader, writer, recorded: 0 });
+    if let Some(download) = &mut download {
+        download.record(&cx.record, request);
+    }
+    Ok(Sent { framing, download, is_written: written.is_ok() })
+}
+
+/// Encodes the head of a filtered response.
+struct Encoder<'a, 'c, 'r> {
+    cx: &'a RequestContext<'c>,
+    response: &'a Response<'r>,
+    /// Writes the values of the route's `response_headers`.
+    values: Values<'a>,
+    keep_alive: bool,
+}
+
+impl<'r> Encoder<'_, '_, 'r> {
+    /// Returns the framing toward the client, and the body of a local response.
+    fn encode(&self, out: &mut OutgoingHead) -> (ClientFraming, Cow<'r, [u8]>) {
+        let response = self.response;
+        let local = match response.source {
+            ResponseSource::Backend(head) => {
+                let framing = match &response.encoding {
+                    Some(change) => {
+                        self.forward(out, &change.head(head, &change.fields(head.fields)))
+                    }
+                    None => self.forward(out, head),
+                };
+                return (framing, Cow::Borrowed(&[]));
+            }
+            ResponseSource::Local(Reply::Relayed(relayed)) => {
+                let body = relayed.body.as_deref();
+                let head = ResponseHead {
+                    status: relayed.cause.status,
+                    reason: &relayed.phrase,
+                    version: Version::Http11,
+                    fields: &Vec::from_iter(relayed.fields.iter()),
+                    body: body.map_or(Framing::None, |body| Framing::Length(body.len() as u64)),
+                    keep_alive: true,
+                    rest: 0,
+                    length: 0,
+                };
+                let body = body.filter(|_| !self.cx.request.is_head).unwrap_or_default();
+                return (self.forward(out, &head), Cow::Borrowed(body));
+            }
+            ResponseSource::Local(Reply::Error(error)) => {
+                let local = LocalResponse::error(error.status, error.reason.label());
+                let local = local.realm(response.realm).allow(&ALLOWED_METHODS);
+                error.retry_after.map_or(local, |seconds| local.retry_after(seconds.into()))
+            }
+            ResponseSource::Local(Reply::Redirect { status, location }) => {
+                LocalResponse::redirect(*status, location)
+            }
+            ResponseSource::Local(Reply::Fixed(fixed)) => {
+                LocalResponse::fixed(fixed.status, &fixed.content_type, &fixed.body)
+            }
+        };
+        let body = self.generate(out, local);
+        let framing = Framing::Length(body.len() as u64);
+        (ClientFraming { framing, keep_alive: self.keep_alive }, body)
+    }
+
+    /// Encodes a head that another server sent.
+    fn forward(&self, out: &mut OutgoingHead, head: &ResponseHead<'_>) -> ClientFraming {
+        let worker = self.response.worker;
+        let hop = ResponseHop {
+            version: self.cx.request.head.version,
+            keep_alive: self.keep_alive,
+            date: &|out| out.extend_from_slice(worker.http.lock().date(time::unix_ms()).as_bytes()),
+            via: false,
+            added_fields: &self.response.added,
+            edits: &self.response.edits,
+            values: self.values,
+        };
+        write_response(out, head, &hop)
+    }
+
+    /// Encodes a response of this proxy, and returns its body.
+    fn generate(&self, out: &mut OutgoingHead, local: LocalResponse<'r>) -> Cow<'r, [u8]> {
+        let (request, response) = (&*self.cx.request, self.response);
+        let (mut accept, mut page) = (Accept::ANYTHING, None);
+        if let ResponseSource::Local(Reply::Error(error)) = response.source {
+            accept = request.head.with_head(|head| Accept::by(head.fields));
+            page = self.cx.options().error_pages.choose(error.status, accept);
+        }
+        let mut worker = response.worker.http.lock();
+        let hop = LocalHop {
+            version: request.head.version,
+            keep_alive: self.keep_alive,
+            is_head: request.is_head,
+            format: accept.best(),
+            request_id: request.head.request_id(),
+            date: worker.date(time::unix_ms()),
+            grpc: response.grpc_status,
+            page,
+            limits: &response.limits,
+            edits: &response.edits,
+            values: self.values,
+            added_fields: &response.added,
+        };
+        local.write(out, &hop)
+    }
+}

@@ -1,0 +1,146 @@
+//! A route at run time.
+
+mod edits;
+mod groups;
+mod parts;
+mod protection;
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use crate::http::edits::Edits;
+use crate::http::template::Template;
+use crate::proxy::auth_plan::AuthMethod;
+use crate::proxy::http_plan::{HttpOptions, RouteAction, RoutePlan};
+use crate::traffic::Authorization;
+use crate::upstream::Pool;
+
+use super::fault::HttpFault;
+use super::filter::Filter;
+use super::identity_headers::IdentityHeaders;
+use super::matches::matches_delimiter;
+use super::reply::FixedResponse;
+use super::sticky::Sticky;
+pub(super) use edits::{PrefixChange, RouteEdits};
+pub(super) use groups::Groups;
+pub use parts::RouteParts;
+use protection::Protection;
+
+/// One route of an HTTP rule.
+pub struct Route {
+    /// Its name in limits, metrics and commands. It is empty for the rule's default backends.
+    pub name: Arc<str>,
+    /// Its pools, limits and counters.
+    pub parts: RouteParts,
+    pub(super) options: HttpOptions,
+    pub(super) action: Action,
+    pub(super) filters: Box<[Filter]>,
+    pub(super) prefix: Option<PrefixChange>,
+    pub(super) request_edits: RouteEdits,
+    /// The edits for a request from a trusted proxy, which may report the client address in a header
+    /// that another route sets to `{client}`.
+    pub(super) trusted_edits: Edits,
+    pub(super) response_edits: RouteEdits,
+    /// Restricts the backends by client identity, in addition to the rule's policy.
+    pub(super) authorization: Option<Authorization>,
+    pub(super) sticky: Option<Sticky>,
+    protections: Vec<Protection>,
+    /// Whether a path pattern contains `;` or an encoded slash.
+    pub(super) matches_delimiter: bool,
+    /// Whether `request_headers` writes `Authorization`.
+    pub(super) sets_authorization: bool,
+    /// Whether backend connections serve more than one request.
+    pub(super) keeps_connections: bool,
+    /// Whether the route or one of its backends limits the upload bandwidth.
+    pub(super) paces_uploads: bool,
+}
+
+/// What a route does with the requests that its filters admit.
+pub(super) enum Action {
+    Forward(Groups),
+    Redirect { to: Template, status: u16 },
+    Respond(Arc<FixedResponse>),
+}
+
+impl Route {
+    /// Builds a route that withholds the rule's `identity_headers` from its backends. A pool in
+    /// `parts` for which `plan` has no group gets weight 1.
+    pub(super) fn new(
+        plan: &RoutePlan,
+        parts: RouteParts,
+        identity_headers: &IdentityHeaders,
+    ) -> Result<Route, HttpFault> {
+        let (options, pools) = (&plan.options, &parts.pools);
+        let action = match &plan.action {
+            RouteAction::Forward(groups) => {
+                let weights = groups.iter().map(|group| group.weight).chain(std::iter::repeat(1));
+                Action::Forward(Groups::new(weights.zip(pools.iter().cloned())))
+            }
+            RouteAction::Redirect { to, status } => {
+                Action::Redirect { to: Template::parse_redirect(to)?, status: *status }
+            }
+            RouteAction::Respond { status, body, content_type } => {
+                Action::Respond(Arc::new(FixedResponse {
+                    status: *status,
+                    content_type: content_type.clone(),
+                    body: body.clone().into_bytes(),
+                }))
+            }
+        };
+        let mut request_edits = RouteEdits::for_requests(&plan.request_headers, options)?;
+        let mut trusted_edits = Edits::clone(&request_edits.edits);
+        trusted_edits.withhold(identity_headers.user_names().iter().map(String::as_str));
+        let reserved = identity_headers.names().iter().map(String::as_str);
+        Arc::make_mut(&mut request_edits.edits).withhold(reserved);
+        let sticky = options.sticky.as_ref().zip(pools.first());
+        Ok(Route {
+            name: plan.name.as_str().into(),
+            options: options.clone(),
+            action,
+            filters: Filter::for_route(plan, &parts),
+            prefix: PrefixChange::new(plan.strip_prefix.as_deref(), plan.rewrite_prefix.as_deref()),
+            sets_authorization: request_edits.edits.writes("Authorization"),
+            request_edits,
+            trusted_edits,
+            response_edits: RouteEdits::new(&plan.response_headers)?,
+            authorization: plan.authorization.as_ref().map(Authorization::new),
+            sticky: sticky
+                .map(|(plan, pool)| Sticky::new(plan, &pool.plan().rule.0, &parts.cookie_keys)),
+            protections: Protection::of(plan, &parts.limits),
+            matches_delimiter: matches_delimiter(&plan.matches),
+            // A connection that starts with a PROXY header is for a single client.
+            keeps_connections: options.reuse_backends
+                && pools.iter().all(|pool| pool.plan().send_proxy.is_none()),
+            paces_uploads: plan.bandwidth.client.upload.is_some()
+                || pools.iter().any(|pool| pool.plan().bandwidth.upload.is_some()),
+            parts,
+        })
+    }
+
+    pub(super) fn forwards(&self) -> bool {
+        matches!(self.action, Action::Forward(_))
+    }
+
+    pub(super) fn has_forward_auth(&self) -> bool {
+        self.options.auth.as_deref().is_some_and(|auth| matches!(auth.by, AuthMethod::Forward(_)))
+    }
+
+    /// The index of `pool` among the groups, in the order of the configuration.
+    pub(super) fn group_of(&self, pool: &Pool) -> usize {
+        let name = &pool.plan().rule;
+        self.parts.pools.iter().position(|own| own.plan().rule == *name).unwrap_or(0)
+    }
+
+    /// Whether the route enforces something that another route of its rule may lack.
+    pub(super) fn is_protected(&self) -> bool {
+        !self.protections.is_empty()
+    }
+
+    /// Whether this route enforces something on `client` that `other` does not.
+    pub(super) fn is_stricter_than(&self, other: &Route, client: IpAddr) -> bool {
+        let is_evaded = |protection: &Protection| {
+            protection.is_evaded(&other.protections, &other.parts.limits, client)
+        };
+        !std::ptr::eq(self, other) && self.protections.iter().any(is_evaded)
+    }
+}

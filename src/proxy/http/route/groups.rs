@@ -1,0 +1,73 @@
+//! Splits the requests of a route among its backend groups by weight.
+
+use std::sync::Arc;
+
+use crate::upstream::Pool;
+
+/// The pools of a route that have a weight above zero.
+pub(in crate::proxy::http) struct Groups {
+    weighted: Vec<(u32, Arc<Pool>)>,
+}
+
+impl Groups {
+    pub(super) fn new(weighted: impl Iterator<Item = (u32, Arc<Pool>)>) -> Self {
+        Groups { weighted: weighted.filter(|(weight, _)| *weight > 0).collect() }
+    }
+
+    pub(in crate::proxy::http) fn pools(&self) -> impl ExactSizeIterator<Item = &Arc<Pool>> {
+        self.weighted.iter().map(|(_, pool)| pool)
+    }
+
+    /// The pool for one request, or `None` if there is no group. The share of a group whose backends
+    /// are all down goes to the others by weight. `random` returns a number below its argument, and
+    /// is called only if there is a choice.
+    pub(in crate::proxy::http) fn pick(
+        &self,
+        mut random: impl FnMut(u32) -> u32,
+    ) -> Option<&Arc<Pool>> {
+        if let [(_, only)] = &self.weighted[..] {
+            return Some(only);
+        }
+        let chosen = pick_by_weight(self.weighted.iter(), &mut random)?;
+        match chosen.has_hope() {
+            true => Some(chosen),
+            false => self.pick_except(&[], random).or(Some(chosen)),
+        }
+    }
+
+    /// Picks by weight among the pools that are not in `tried` and have a usable backend.
+    pub(in crate::proxy::http) fn pick_except(
+        &self,
+        tried: &[Arc<Pool>],
+        random: impl FnMut(u32) -> u32,
+    ) -> Option<&Arc<Pool>> {
+        // Collected, because health can change between two passes.
+        let usable =
+            self.weighted.iter().filter(|(_, pool)| !contains(tried, pool) && pool.has_hope());
+        pick_by_weight(Vec::from_iter(usable).into_iter(), random)
+    }
+
+    /// If every group is down, the next one that is not in `tried` and may have restarted.
+    pub(in crate::proxy::http) fn last_resort(&self, tried: &[Arc<Pool>]) -> Option<&Arc<Pool>> {
+        if self.pools().any(|pool| pool.has_hope()) {
+            return None;
+        }
+        self.pools().find(|pool| pool.is_last_resort() && !contains(tried, pool))
+    }
+}
+
+fn pick_by_weight<'g>(
+    mut weighted: impl Iterator<Item = &'g (u32, Arc<Pool>)> + Clone,
+    mut random: impl FnMut(u32) -> u32,
+) -> Option<&'g Arc<Pool>> {
+    let total = weighted.clone().map(|(weight, _)| *weight).reduce(u32::saturating_add)?;
+    let (point, mut sum) = (random(total), 0_u32);
+    weighted.find_map(|(weight, pool)| {
+        sum = sum.saturating_add(*weight);
+        (point < sum).then_some(pool)
+    })
+}
+
+fn contains(pools: &[Arc<Pool>], pool: &Arc<Pool>) -> bool {
+    pools.iter().any(|other| Arc::ptr_eq(other, pool))
+}

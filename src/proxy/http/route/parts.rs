@@ -1,0 +1,29 @@
+//! The stateful objects from which a route is built.
+
+use std::sync::Arc;
+
+use crate::http::RequestStats;
+use crate::http::sticky_cookie::CookieKeys;
+use crate::proxy::http::auth::Authenticator;
+use crate::traffic::request_limits::RequestLimit;
+use crate::traffic::{ClientPacers, ConnectionCaps};
+use crate::upstream::Pool;
+
+/// What a route needs besides its plan. These objects can persist across reloads.
+#[derive(Clone, Default)]
+pub struct RouteParts {
+    /// The pool of each group, in the order of the plan. Empty if the route does not forward.
+    pub pools: Vec<Arc<Pool>>,
+    /// The rate limits of the route and of its rule.
+    pub limits: Vec<Arc<RequestLimit>>,
+    /// The limits on concurrent requests.
+    pub caps: Option<Arc<ConnectionCaps>>,
+    /// The bandwidth limit per client, in addition to the rule's.
+    pub client_pacers: Option<Arc<ClientPacers>>,
+    /// The authenticator. If the plan has `auth` and this is `None`, every request is rejected.
+    pub auth: Option<Arc<Authenticator>>,
+    /// The request counters. They persist across reloads as long as the route keeps its name.
+    pub stats: Arc<RequestStats>,
+    /// The keys for sticky cookies.
+    pub cookie_keys: Arc<CookieKeys>,
+}

@@ -1,0 +1,71 @@
+//! What makes a route protected. A request must not evade a protection by matching another route
+//! with a path that its backend reads as the protected one.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use crate::proxy::auth_plan::{AuthMethod, AuthPlan};
+use crate::proxy::http_plan::{RouteAction, RoutePlan};
+use crate::traffic::request_limits::RequestLimit;
+use crate::traffic::{Access, AccessPlan, AuthorizationPlan};
+
+/// Something that a route enforces, and that another route of its rule may lack.
+pub(super) enum Protection {
+    /// The route responds with an error status.
+    Blocked,
+    Access(Access),
+    Auth(Arc<AuthPlan>),
+    Authorization(AuthorizationPlan),
+    RateLimits(Vec<Arc<RequestLimit>>),
+}
+
+impl Protection {
+    /// The protections of the route of `plan`, which has these rate `limits`.
+    pub(super) fn of(plan: &RoutePlan, limits: &[Arc<RequestLimit>]) -> Vec<Protection> {
+        let is_blocked = matches!(plan.action, RouteAction::Respond { status: 400.., .. });
+        let has_access = plan.access != AccessPlan::default();
+        let protections = [
+            is_blocked.then_some(Protection::Blocked),
+            has_access.then(|| Protection::Access(Access::new(&plan.access))),
+            plan.options.auth.clone().map(Protection::Auth),
+            plan.authorization.clone().map(Protection::Authorization),
+            // The rule's limits alone apply to every route, so they cannot be evaded.
+            (!plan.rate_limits.is_empty()).then(|| Protection::RateLimits(limits.to_vec())),
+        ];
+        protections.into_iter().flatten().collect()
+    }
+
+    /// Whether `client` evades this on a route with the protections `others` and these `limits`.
+    pub(super) fn is_evaded(
+        &self,
+        others: &[Protection],
+        limits: &[Arc<RequestLimit>],
+        client: IpAddr,
+    ) -> bool {
+        match self {
+            Protection::Blocked => true,
+            Protection::Access(access) => !access.allows(client),
+            Protection::Auth(auth) => !others
+                .iter()
+                .any(|other| matches!(other, Protection::Auth(other) if implies(other, auth))),
+            Protection::Authorization(plan) => !others
+                .iter()
+                .any(|other| matches!(other, Protection::Authorization(other) if other == plan)),
+            Protection::RateLimits(own) => own.iter().any(|limit| {
+                !limit.plan().limit.shadow && !limits.iter().any(|other| Arc::ptr_eq(other, limit))
+            }),
+        }
+    }
+}
+
+/// Whether `auth` admits only requests that `required` admits. The realm and `hide_credentials` do
+/// not affect that.
+fn implies(auth: &AuthPlan, required: &AuthPlan) -> bool {
+    let has_same_users = match (&auth.by, &required.by) {
+        (AuthMethod::Basic { file, .. }, AuthMethod::Basic { file: required, .. }) => {
+            file.path == required.path
+        }
+        (method, required) => method == required,
+    };
+    has_same_users && (required.allow_preflight || !auth.allow_preflight)
+}

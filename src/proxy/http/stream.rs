@@ -1,0 +1,25 @@
+//! Reads and writes messages on a [`MessageStream`](crate::net::MessageStream), which is either an
+//! HTTP/1 connection or an HTTP/2 stream. The rest of the proxy sees only heads and frames.
+//!
+//! ```text
+//!   stream ─ poll_response ─▶ ResponseHead          OutgoingHead ─┐
+//!   stream ─ BodyReader ─▶ Frame ─ BodyFilter ─▶ BodyWriter ──────┴─▶ stream
+//!            └─────────── Pump: splice, if both are unfiltered HTTP/1 ─┘
+//! ```
+
+mod outgoing_head;
+mod pump;
+mod reader;
+mod request_body;
+mod response;
+mod scratch;
+#[cfg(test)]
+mod tests;
+mod writer;
+
+pub(super) use outgoing_head::OutgoingHead;
+pub(super) use pump::Pump;
+pub(super) use reader::{BodyError, BodyReader, BodyRules, BodyStart};
+pub(super) use request_body::RequestBody;
+pub(super) use response::{Handled, Polled, poll_response};
+pub(super) use writer::BodyWriter;

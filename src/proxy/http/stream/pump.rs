@@ -1,0 +1,136 @@
+//! Moves the rest of a body from its reader to its writer, with backpressure and pacing.
+
+use std::task::{Context, Poll, ready};
+
+use crate::net::MessageStream;
+use crate::net::body::{BodyTransfer, TransferError, yield_to_reactor};
+use crate::traffic::Pacer;
+
+use super::reader::{BodyError, BodyReader};
+use super::request_body::RequestBody;
+use super::writer::BodyWriter;
+
+/// Bytes to move before other connections of the thread get a turn.
+const BUDGET: usize = 512 * 1024;
+/// How many times more it costs to filter a byte than to forward it.
+const FILTER_COST: usize = 8;
+
+/// The transfer of one body between two streams.
+pub(in crate::proxy::http) struct Pump<'a> {
+    transfer: BodyTransfer<'a>,
+    /// The transfer copies the bytes itself, without frames.
+    is_copying: bool,
+    is_flushing: bool,
+    has_flushed_bytes: bool,
+}
+
+impl<'a> Pump<'a> {
+    /// A pump that is limited to the rate of the slowest of `pacers`.
+    pub(in crate::proxy::http) fn new(pacers: [Option<&'a Pacer>; 3]) -> Self {
+        let transfer = BodyTransfer::until_close().paced(pacers);
+        Pump { transfer, is_copying: false, is_flushing: false, has_flushed_bytes: false }
+    }
+
+    /// Whether it is waiting for the destination rather than the source.
+    pub(in crate::proxy::http) fn is_blocked(&self) -> bool {
+        self.is_flushing || self.transfer.is_stuck()
+    }
+
+    /// Whether bytes moved, or a pacer held them back, since the last call.
+    pub(in crate::proxy::http) fn take_active(&mut self) -> bool {
+        self.transfer.take_active() | std::mem::take(&mut self.has_flushed_bytes)
+    }
+
+    /// Moves what it can. Ready when `to` has the whole body.
+    ///
+    /// # Errors
+    /// One side failed, or the body is invalid. It must not be polled again then.
+    pub(in crate::proxy::http) fn poll(
+        &mut self,
+        cx: &mut Context<'_>,
+        (from, reader): (&mut MessageStream, &mut BodyReader),
+        (to, writer): (&mut MessageStream, &mut BodyWriter),
+    ) -> Poll<Result<(), BodyError>> {
+        if reader.is_plain() && writer.is_plain() {
+            return self.poll_copy(cx, from, reader, to);
+        }
+        let cost = if writer.filtered_length().is_some() { FILTER_COST } else { 1 };
+        let mut budget = BUDGET;
+        loop {
+            ready!(self.poll_flush(cx, to))?;
+            if reader.has_ended() {
+                return Poll::Ready(Ok(()));
+            }
+            if budget == 0 {
+                return yield_to_reactor(cx);
+            }
+            let polled =
+                reader.poll_frame(cx, &mut self.transfer, from, usize::MAX, |cx, frame| {
+                    writer.send(cx, to, frame).map(|()| frame.data.len())
+                });
+            let Poll::Ready(sent) = polled else {
+                writer.flush_filter(cx, to)?;
+                ready!(self.poll_flush(cx, to))?;
+                return Poll::Pending;
+            };
+            budget = budget.saturating_sub(sent??.max(1) * cost);
+        }
+    }
+
+    /// Reads into the buffer of `body` until that holds `limit` bytes. Ready at the end of the body.
+    ///
+    /// # Errors
+    /// The source failed, or the body is invalid.
+    pub(in crate::proxy::http) fn poll_buffer(
+        &mut self,
+        cx: &mut Context<'_>,
+        from: &mut MessageStream,
+        body: &mut RequestBody,
+        limit: usize,
+    ) -> Poll<Result<(), BodyError>> {
+        while !body.reader.has_ended() {
+            if body.is_full(limit) {
+                return Poll::Pending;
+            }
+            let RequestBody { reader, buffer } = body;
+            let max = limit.saturating_sub(buffer.len()).max(1);
+            ready!(reader.poll_frame(cx, &mut self.transfer, from, max, |_, frame| {
+                buffer.extend_from_slice(frame.data);
+            }))?;
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_copy(
+        &mut self,
+        cx: &mut Context<'_>,
+        from: &mut MessageStream,
+        reader: &mut BodyReader,
+        to: &mut MessageStream,
+    ) -> Poll<Result<(), BodyError>> {
+        if !std::mem::replace(&mut self.is_copying, true)
+            && let Some(remaining) = reader.remaining()
+        {
+            self.transfer.set_length(remaining);
+        }
+        let before = self.transfer.moved();
+        let polled = self.transfer.poll(cx, from, to);
+        reader.skip(self.transfer.moved() - before, matches!(polled, Poll::Ready(Ok(()))));
+        polled.map_err(|error| match error {
+            TransferError::Write(_) => BodyError::Write,
+            _ => BodyError::Read,
+        })
+    }
+
+    fn poll_flush(
+        &mut self,
+        cx: &mut Context<'_>,
+        to: &mut MessageStream,
+    ) -> Poll<Result<(), BodyError>> {
+        let unsent = to.unsent_len();
+        let flushed = to.poll_flush(cx);
+        self.has_flushed_bytes |= to.unsent_len() < unsent;
+        self.is_flushing = flushed.is_pending();
+        flushed.map_err(|_| BodyError::Write)
+    }
+}

@@ -1,0 +1,315 @@
+//! Decodes a body into frames.
+
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use crate::http::body::Frame;
+use crate::http::chunked::{ChunkedBody, ChunkedError, Output, filter_trailers};
+use crate::http::edits::Edits;
+use crate::http::header_list::HeaderList;
+use crate::http::message::Framing;
+use crate::net::body::BodyTransfer;
+use crate::net::{MessageStream, h2};
+
+use super::scratch::Scratch;
+
+/// Where the part of a body that arrived with its head is.
+pub(in crate::proxy::http) enum BodyStart<'a> {
+    /// The head ended its HTTP/2 stream.
+    None,
+    /// The bytes after an HTTP/1 head. `used` is set to the number that belong to the body.
+    Http1 {
+        bytes: &'a [u8],
+        used: &'a mut usize,
+    },
+    Http2(&'a mut MessageStream),
+}
+
+/// Why a body could not be transferred.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::proxy::http) enum BodyError {
+    /// The source failed or ended early.
+    Read,
+    /// The destination failed.
+    Write,
+    Malformed(ChunkedError),
+    /// The body exceeds [`BodyRules::max_length`].
+    TooLarge,
+    /// A body filter failed.
+    Filter,
+}
+
+/// What a [`BodyReader`] enforces, and the form of its output.
+#[derive(Clone, Debug, Default)]
+pub(in crate::proxy::http) struct BodyRules {
+    /// Limit on a body that does not declare its length.
+    pub(in crate::proxy::http) max_length: Option<u64>,
+    /// Raises the limit on trailers; see [`ChunkedBody::with_max_header`].
+    pub(in crate::proxy::http) max_header: usize,
+    /// The trailers are gRPC metadata; see [`ChunkedBody::with_metadata`].
+    pub(in crate::proxy::http) has_metadata: bool,
+    /// Trailers that these edits replace are dropped. Some backends merge trailers into the
+    /// headers, where they would undo the edits.
+    pub(in crate::proxy::http) edits: Option<Arc<Edits>>,
+    /// Leaves the validated framing of HTTP/1 chunks in the data, so that it need not be rebuilt.
+    pub(in crate::proxy::http) keeps_chunks: bool,
+}
+
+/// The decoding state of one body.
+#[derive(Debug)]
+pub(in crate::proxy::http) struct BodyReader {
+    source: Source,
+    rules: BodyRules,
+    /// Bytes still to come, if the head declared a length.
+    remaining: Option<u64>,
+    /// Bytes of content so far, without chunk framing.
+    length: u64,
+    trailers: Option<Box<HeaderList>>,
+    has_ended: bool,
+}
+
+#[derive(Debug)]
+enum Source {
+    /// An HTTP/1 body that ends after its length or with its connection.
+    Plain,
+    Chunked(ChunkedBody),
+    /// With `awaits_trailers`, the body ends with its stream even if it declared a length.
+    Http2 {
+        awaits_trailers: bool,
+    },
+}
+
+impl BodyReader {
+    /// A reader for the body that follows a head with this `framing`, or `None` if nothing follows.
+    pub(in crate::proxy::http) fn new(
+        framing: Framing,
+        start: &BodyStart<'_>,
+        rules: BodyRules,
+    ) -> Option<Self> {
+        let source = match (start, framing) {
+            (BodyStart::Http2(_), _) => Source::Http2 { awaits_trailers: true },
+            (BodyStart::None, _) | (_, Framing::None) => return None,
+            (_, Framing::Length(_) | Framing::UntilClose) => Source::Plain,
+            (_, Framing::Chunked) => {
+                let output = if rules.keeps_chunks { Output::Chunks } else { Output::Apart };
+                let body = ChunkedBody::new(output).with_max_header(rules.max_header);
+                Source::Chunked(if rules.has_metadata { body.with_metadata() } else { body })
+            }
+        };
+        let remaining = match framing {
+            Framing::None => Some(0),
+            Framing::Length(length) => Some(length),
+            Framing::Chunked | Framing::UntilClose => None,
+        };
+        Some(BodyReader { source, rules, remaining, length: 0, trailers: None, has_ended: false })
+    }
+
+    /// Whether the last frame was read.
+    pub(in crate::proxy::http) fn has_ended(&self) -> bool {
+        self.has_ended
+    }
+
+    /// Bytes of data still to come, if that is known.
+    pub(in crate::proxy::http) fn remaining(&self) -> Option<u64> {
+        if self.has_ended { Some(0) } else { self.remaining }
+    }
+
+    /// Bytes of content that were read.
+    pub(in crate::proxy::http) fn length(&self) -> u64 {
+        self.length
+    }
+
+    /// The trailers, once the body has ended.
+    pub(in crate::proxy::http) fn trailers(&self) -> Option<&HeaderList> {
+        self.trailers.as_deref()
+    }
+
+    /// Decodes what arrived with the head and passes it to `consume`, as an empty frame if that is
+    /// nothing.
+    ///
+    /// # Errors
+    /// The body is invalid. `consume` is not called then.
+    pub(in crate::proxy::http) fn read_start<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        start: BodyStart<'_>,
+        consume: impl FnOnce(&mut Context<'_>, Frame<'_>) -> T,
+    ) -> Result<T, BodyError> {
+        match start {
+            BodyStart::None => Ok(consume(cx, self.frame(&[]))),
+            BodyStart::Http1 { bytes, used } if self.is_plain() => {
+                *used = self.take_data(bytes.len())?;
+                Ok(consume(cx, self.frame(&bytes[..*used])))
+            }
+            BodyStart::Http1 { bytes, used } => {
+                // Chunks are decoded in place, and the head still borrows the read buffer.
+                let mut copy = Scratch::take();
+                copy.extend_from_slice(bytes);
+                let length;
+                (length, *used) = self.decode(&mut copy)?;
+                Ok(consume(cx, self.frame(&copy[..length])))
+            }
+            BodyStart::Http2(stream) => {
+                let mut consume = Some(consume);
+                let transfer = &mut BodyTransfer::until_close();
+                let polled = match self.has_ended {
+                    true => Poll::Pending,
+                    false => self.poll_frame(cx, transfer, stream, usize::MAX, |cx, frame| {
+                        consume.take().map(|consume| consume(cx, frame))
+                    }),
+                };
+                let result = match polled {
+                    Poll::Ready(Ok(result)) => result,
+                    // The next read reports a failed stream again.
+                    Poll::Pending | Poll::Ready(Err(BodyError::Read)) => {
+                        consume.map(|consume| consume(cx, self.frame(&[])))
+                    }
+                    Poll::Ready(Err(error)) => return Err(error),
+                };
+                result.ok_or(BodyError::Read)
+            }
+        }
+    }
+
+    /// Reads at most `max` bytes through `transfer`, and passes the next frame to `consume`.
+    ///
+    /// # Errors
+    /// The source failed, or the body is invalid.
+    pub(in crate::proxy::http) fn poll_frame<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        transfer: &mut BodyTransfer<'_>,
+        from: &mut MessageStream,
+        max: usize,
+        consume: impl FnOnce(&mut Context<'_>, Frame<'_>) -> T,
+    ) -> Poll<Result<T, BodyError>> {
+        let max = match self.remaining.filter(|_| self.is_plain()) {
+            Some(remaining) => usize::try_from(remaining).map_or(max, |rest| rest.min(max)),
+            None => max,
+        };
+        let polled = transfer.poll_read(cx, from, max, |cx, from, bytes| {
+            match self.decode_read(from, bytes) {
+                Ok((length, used)) => (used, Ok(consume(cx, self.frame(&bytes[..length])))),
+                Err(error) => (bytes.len(), Err(error)),
+            }
+        });
+        Poll::Ready(ready!(polled).unwrap_or(Err(BodyError::Read)))
+    }
+
+    /// Discards the rest of the body. Ready when the next message follows on `from`.
+    ///
+    /// # Errors
+    /// The start of the next message is unknown.
+    pub(in crate::proxy::http) fn poll_discard(
+        &mut self,
+        cx: &mut Context<'_>,
+        from: &mut MessageStream,
+    ) -> Poll<Result<(), BodyError>> {
+        let transfer = &mut BodyTransfer::until_close();
+        while !self.has_ended {
+            ready!(self.poll_frame(cx, transfer, from, usize::MAX, |_, _| ()))?;
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Ends the body after its declared length, because the destination cannot carry trailers.
+    pub(super) fn ignore_trailers(&mut self) {
+        if let Source::Http2 { awaits_trailers } = &mut self.source {
+            *awaits_trailers = false;
+            self.has_ended |= self.remaining == Some(0);
+        }
+    }
+
+    /// Whether the bytes on the stream are the content, so that they can be copied unread.
+    pub(super) fn is_plain(&self) -> bool {
+        matches!(self.source, Source::Plain)
+    }
+
+    /// Whether the data of the frames includes chunk framing.
+    pub(super) fn yields_chunks(&self) -> bool {
+        matches!(self.source, Source::Chunked(_)) && self.rules.keeps_chunks
+    }
+
+    /// Accounts for `length` bytes of a plain body that were copied without this reader.
+    pub(super) fn skip(&mut self, length: u64, has_ended: bool) {
+        self.length += length;
+        self.remaining = self.remaining.map(|remaining| remaining.saturating_sub(length));
+        self.has_ended = has_ended;
+    }
+
+    /// A frame with `data`, which is the last one if the body has ended.
+    pub(super) fn frame<'a>(&'a self, data: &'a [u8]) -> Frame<'a> {
+        Frame { data, trailers: self.trailers(), end: self.has_ended }
+    }
+
+    /// Like [`BodyReader::decode`] for one read of `from`, which may have reached its end.
+    fn decode_read(
+        &mut self,
+        from: &mut MessageStream,
+        bytes: &mut [u8],
+    ) -> Result<(usize, usize), BodyError> {
+        let (length, used) = self.decode(bytes)?;
+        let is_http2 = matches!(self.source, Source::Http2 { .. });
+        if self.has_ended || !(bytes.is_empty() || is_http2 && from.has_ended_cleanly()) {
+            return Ok((length, used));
+        }
+        // Over TLS a close can be forged, and a reset can look like a close.
+        let is_complete = !matches!(self.source, Source::Chunked(_))
+            && self.remaining.is_none_or(|remaining| remaining == 0)
+            && from.has_ended_cleanly();
+        if !is_complete {
+            // The data is still delivered, and the next read reports the truncation.
+            return if bytes.is_empty() { Err(BodyError::Read) } else { Ok((length, used)) };
+        }
+        let BodyRules { has_metadata, max_header, .. } = self.rules;
+        let trailers = h2::take_trailers(from).map(|trailers| {
+            filter_trailers(crate::http::h2::fields(&trailers), has_metadata, max_header)
+        });
+        let trailers = trailers.transpose().map_err(BodyError::Malformed)?;
+        self.end(trailers);
+        Ok((length, used))
+    }
+
+    /// Decodes `bytes` in place. Returns the length of the data at their start, and how many of
+    /// them belong to the body.
+    fn decode(&mut self, bytes: &mut [u8]) -> Result<(usize, usize), BodyError> {
+        let Source::Chunked(body) = &mut self.source else {
+            return self.take_data(bytes.len()).map(|length| (length, length));
+        };
+        let decoded = body.filter(bytes).map_err(BodyError::Malformed)?;
+        let trailers = body.trailer_fields();
+        self.count(decoded.content)?;
+        if decoded.ended {
+            self.end(trailers);
+        }
+        Ok((decoded.forward, decoded.used))
+    }
+
+    /// Returns how many of `available` unframed bytes belong to the body.
+    fn take_data(&mut self, available: usize) -> Result<usize, BodyError> {
+        let Some(remaining) = &mut self.remaining else {
+            return self.count(available).map(|()| available);
+        };
+        let length = usize::try_from(*remaining).map_or(available, |rest| rest.min(available));
+        *remaining -= length as u64;
+        self.length += length as u64;
+        self.has_ended =
+            *remaining == 0 && !matches!(self.source, Source::Http2 { awaits_trailers: true });
+        Ok(length)
+    }
+
+    fn count(&mut self, content: usize) -> Result<(), BodyError> {
+        self.length += content as u64;
+        match self.rules.max_length {
+            Some(max) if self.length > max => Err(BodyError::TooLarge),
+            _ => Ok(()),
+        }
+    }
+
+    fn end(&mut self, mut trailers: Option<HeaderList>) {
+        if let (Some(trailers), Some(edits)) = (&mut trailers, &self.rules.edits) {
+            trailers.retain(|name| !edits.replaces(name));
+        }
+        (self.trailers, self.has_ended) = (trailers.map(Box::new), true);
+    }
+}

@@ -1,0 +1,122 @@
+//! Reads the head of a backend's response.
+
+use std::io;
+use std::task::{Context, Poll, ready};
+
+use crate::http::error::HeadError;
+use crate::http::h2::response::{self as h2_response, StreamState, may_have_body};
+use crate::http::head::{FieldSpace, HeadLimits};
+use crate::http::message::{Framing, ResponseHead};
+use crate::http::response::{clarify, parse_response};
+use crate::net::MessageStream;
+use crate::net::h2::AskedStream;
+
+use super::reader::BodyStart;
+
+/// What [`poll_response`] found.
+pub(in crate::proxy::http) enum Polled<T> {
+    /// Part of a head. Poll again.
+    Partial,
+    /// A head, and the result of handling it.
+    Head(T),
+    Invalid(HeadError),
+    /// The backend closed the connection, or did not process the stream.
+    Closed,
+}
+
+/// The result of the handler of [`poll_response`].
+pub(in crate::proxy::http) enum Handled<T> {
+    Consumed(T),
+    /// The next poll returns the same head again. Only a final head can be left unread.
+    Unread(T),
+}
+
+/// Reads the next interim or final head and passes it to `handle`, which can start reading the
+/// body. `is_head` says whether the request's method was HEAD.
+///
+/// The head is borrowed from the thread's read buffer, so the common case copies nothing.
+///
+/// # Errors
+/// The connection or the stream failed.
+pub(in crate::proxy::http) fn poll_response<T>(
+    cx: &mut Context<'_>,
+    backend: &mut MessageStream,
+    is_head: bool,
+    limits: &HeadLimits,
+    handle: impl FnOnce(&mut Context<'_>, &ResponseHead<'_>, BodyStart<'_>) -> Handled<T>,
+) -> Poll<io::Result<Polled<T>>> {
+    if backend.is_shared() {
+        return poll_http2(cx, backend, is_head, limits, handle);
+    }
+    // No other method affects the framing of a response.
+    let method = if is_head { "HEAD" } else { "GET" };
+    let mut is_unread = false;
+    let polled = backend.poll_head(cx, |cx, bytes, _| {
+        loop {
+            let mut space = FieldSpace::new();
+            let error = match parse_response(bytes, &mut space, limits, method) {
+                Ok(None) => return (0, Polled::Partial),
+                Ok(Some(head)) => {
+                    let mut used = 0;
+                    let start = BodyStart::Http1 { bytes: &bytes[head.length..], used: &mut used };
+                    return match handle(cx, &head, start) {
+                        Handled::Consumed(result) => (head.length + used, Polled::Head(result)),
+                        Handled::Unread(result) => {
+                            is_unread = true;
+                            (0, Polled::Head(result))
+                        }
+                    };
+                }
+                Err(error) => error,
+            };
+            if !clarify(bytes, error) {
+                return (bytes.len(), Polled::Invalid(error));
+            }
+        }
+    });
+    if is_unread {
+        backend.show_again();
+    }
+    polled.map_ok(|polled| polled.unwrap_or(Polled::Closed))
+}
+
+fn poll_http2<T>(
+    cx: &mut Context<'_>,
+    backend: &mut MessageStream,
+    is_head: bool,
+    limits: &HeadLimits,
+    handle: impl FnOnce(&mut Context<'_>, &ResponseHead<'_>, BodyStart<'_>) -> Handled<T>,
+) -> Poll<io::Result<Polled<T>>> {
+    // The backend may have responded before a write failed, so the error is ignored.
+    let _ = backend.poll_flush(cx);
+    let stream = backend.downcast_mut::<AskedStream>().ok_or(io::ErrorKind::InvalidInput);
+    let Some(received) = ready!(stream.map_err(io::Error::from)?.poll_response(cx))? else {
+        return Poll::Ready(Ok(Polled::Closed));
+    };
+    let state = StreamState {
+        has_ended: received.has_ended,
+        is_head,
+        websocket_accept: received.websocket_accept.as_deref(),
+    };
+    let mut fields = Vec::with_capacity(received.parts.headers.len() + 2);
+    let head = match h2_response::read(&received.parts, state, &mut fields, limits) {
+        Ok(head) => head,
+        Err(error) => return Poll::Ready(Ok(Polled::Invalid(error))),
+    };
+    // Trailers can follow even an empty body.
+    let continues = !received.has_ended && may_have_body(head.status, is_head);
+    let start = match continues || head.body != Framing::None {
+        true => BodyStart::Http2(&mut *backend),
+        false => BodyStart::None,
+    };
+    let result = match handle(cx, &head, start) {
+        Handled::Consumed(result) => result,
+        Handled::Unread(result) => {
+            if let Some(stream) = backend.downcast_mut::<AskedStream>() {
+                stream.unread(received);
+            }
+            result
+        }
+    };
+    Poll::Ready(Ok(Polled::Head(result)))
+}

@@ -1,0 +1,181 @@
+use std::future::poll_fn;
+use std::io::Read as _;
+
+use proptest::prelude::*;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+
+use super::*;
+use crate::http::body::BodyFilter;
+use crate::http::chunked::{ChunkedBody, Output};
+use crate::http::compression::{Coding, Encoder};
+use crate::http::message::Framing;
+use crate::net::{MaybeTlsStream, MessageStream};
+use crate::proxy::http::filter::Compressor;
+
+async fn connection() -> (TcpStream, MessageStream) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let peer = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    peer.set_nodelay(true).unwrap();
+    (peer, MaybeTlsStream::from(listener.accept().await.unwrap().0).into())
+}
+
+/// What a transfer produced.
+struct Transferred {
+    result: Result<(), BodyError>,
+    output: Vec<u8>,
+    /// The bytes that were left on the source.
+    rest: Vec<u8>,
+}
+
+/// Transfers a body that arrives in pieces ending at `cuts`. The first piece arrives with the head.
+async fn transfer(
+    (from, to): (Framing, Framing),
+    compresses: bool,
+    input: &[u8],
+    cuts: &[usize],
+) -> Transferred {
+    let ((mut sender, mut source), (mut receiver, mut sink)) =
+        (connection().await, connection().await);
+    let (mut used, first) = (0, cuts.first().copied().unwrap_or(0));
+    let start = BodyStart::Http1 { bytes: &input[..first], used: &mut used };
+    let keeps_chunks = to == Framing::Chunked && !compresses;
+    let rules = BodyRules { keeps_chunks, ..BodyRules::default() };
+    let mut reader = BodyReader::new(from, &start, rules).unwrap();
+    let gzip = || Box::new(Compressor::new(Encoder::new(Coding::Gzip, None).unwrap()));
+    let filter = compresses.then(|| gzip() as Box<dyn BodyFilter>);
+    let mut writer = BodyWriter::new(&sink, to, Some(&mut reader), filter);
+    let cx = &mut std::task::Context::from_waker(std::task::Waker::noop());
+    let head = OutgoingHead::for_stream(&sink);
+    let started =
+        reader.read_start(cx, start, |cx, frame| writer.start(cx, &mut sink, head, Some(frame)));
+    started.unwrap().unwrap();
+
+    let send = async {
+        let mut start = first;
+        for end in cuts.iter().copied().chain([input.len()]) {
+            sender.write_all(&input[std::mem::replace(&mut start, end)..end]).await.unwrap();
+            tokio::task::yield_now().await;
+        }
+        sender.shutdown().await.unwrap();
+    };
+    let mut pump = Pump::new([None; 3]);
+    let pumped = poll_fn(|cx| pump.poll(cx, (&mut source, &mut reader), (&mut sink, &mut writer)));
+    let (result, ()) = tokio::join!(pumped, send);
+    drop(sink);
+    let (mut output, mut rest) = (Vec::new(), input[used..first].to_vec());
+    receiver.read_to_end(&mut output).await.unwrap();
+    let (source, ahead) = source.into_connection().unwrap();
+    rest.extend(ahead);
+    source.into_socket().read_to_end(&mut rest).await.unwrap();
+    Transferred { result, output, rest }
+}
+
+fn gunzip(compressed: &[u8]) -> std::io::Result<Vec<u8>> {
+    let mut content = Vec::new();
+    flate2::read::GzDecoder::new(compressed).read_to_end(&mut content).map(|_| content)
+}
+
+/// The content and the trailers of a complete chunked body.
+fn dechunk(mut bytes: Vec<u8>) -> (Vec<u8>, String) {
+    let mut body = ChunkedBody::new(Output::Apart);
+    let decoded = body.filter(&mut bytes).unwrap();
+    assert!(decoded.ended && decoded.used == bytes.len(), "{decoded:?}");
+    bytes.truncate(decoded.forward);
+    (bytes, String::from_utf8(body.trailers().to_vec()).unwrap())
+}
+
+const WITH_TRAILERS: &[u8] =
+    b"5\r\nhello\r\n0\r\nServer-Timing: a\r\nDigest: b\r\nContent-MD5: c\r\nx-b: d\r\n\r\nnext";
+
+#[tokio::test]
+async fn chunks_and_trailers_pass_unchanged_and_the_next_message_stays() {
+    for cut in 0..=WITH_TRAILERS.len() {
+        let done =
+            transfer((Framing::Chunked, Framing::Chunked), false, WITH_TRAILERS, &[cut]).await;
+        assert_eq!(done.result, Ok(()));
+        assert_eq!([done.output, b"next".to_vec()].concat(), WITH_TRAILERS, "cut at {cut}");
+        assert_eq!(done.rest, b"next");
+    }
+}
+
+#[tokio::test]
+async fn compression_keeps_the_trailers_except_for_digests() {
+    let done = transfer((Framing::Chunked, Framing::Chunked), true, WITH_TRAILERS, &[]).await;
+    let (compressed, trailers) = dechunk(done.output);
+    assert_eq!(gunzip(&compressed).unwrap(), b"hello");
+    assert_eq!(trailers, "Server-Timing: a\r\nx-b: d\r\n\r\n");
+    let done = transfer((Framing::Chunked, Framing::UntilClose), true, WITH_TRAILERS, &[]).await;
+    assert_eq!(gunzip(&done.output).unwrap(), b"hello", "HTTP/1.0 has neither chunks nor trailers");
+}
+
+#[tokio::test]
+async fn a_truncated_body_does_not_look_complete() {
+    for (from, input) in
+        [(Framing::Length(10), &b"hello"[..]), (Framing::Chunked, b"5\r\nhello\r\n")]
+    {
+        for compresses in [false, true] {
+            let done = transfer((from, Framing::Chunked), compresses, input, &[]).await;
+            assert_eq!(done.result, Err(BodyError::Read));
+            assert!(!done.output.ends_with(b"0\r\n\r\n"), "{:?}", done.output);
+        }
+        assert!(
+            gunzip(&transfer((from, Framing::UntilClose), true, input, &[]).await.output).is_err()
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_discarded_body_leaves_the_next_message() {
+    for (framing, input, expected) in [
+        (Framing::Length(5), &b"hellonext"[..], Ok(())),
+        (Framing::Chunked, WITH_TRAILERS, Ok(())),
+        (Framing::Length(10), b"half", Err(BodyError::Read)),
+    ] {
+        let (mut sender, mut source) = connection().await;
+        sender.write_all(input).await.unwrap();
+        sender.shutdown().await.unwrap();
+        let start = BodyStart::Http1 { bytes: &[], used: &mut 0 };
+        let mut reader = BodyReader::new(framing, &start, BodyRules::default()).unwrap();
+        assert_eq!(poll_fn(|cx| reader.poll_discard(cx, &mut source)).await, expected);
+        let next = poll_fn(|cx| source.poll_head(cx, |_, bytes, _| (bytes.len(), bytes.to_vec())));
+        assert_eq!(next.await.unwrap(), expected.ok().map(|()| b"next".to_vec()));
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
+
+    #[test]
+    fn the_content_is_the_same_for_any_framing_and_any_pieces(
+        content in prop::collection::vec(prop::sample::select(b"ab \r\n0".to_vec()), 1..6000),
+        chunk_size in 1..2000_usize,
+        mut cuts in prop::collection::vec(0..7000_usize, 0..8),
+        source in 0..3,
+        is_chunked in any::<bool>(),
+        compresses in any::<bool>(),
+    ) {
+        let to = if is_chunked { Framing::Chunked } else { Framing::UntilClose };
+        let (from, mut input) = match source {
+            0 => (Framing::Length(content.len() as u64), content.clone()),
+            1 => (Framing::UntilClose, content.clone()),
+            _ => {
+                let encode = |chunk: &[u8]| {
+                    [format!("{:x}\r\n", chunk.len()).as_bytes(), chunk, b"\r\n"].concat()
+                };
+                let chunks = content.chunks(chunk_size).chain([&[][..]]);
+                (Framing::Chunked, chunks.flat_map(encode).collect())
+            }
+        };
+        let next: &[u8] = if from == Framing::UntilClose { b"" } else { b"HTTP/1.1 200 OK\r\n" };
+        input.extend(next);
+        cuts.iter_mut().for_each(|cut| *cut = (*cut).min(input.len()));
+        cuts.sort_unstable();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let done = runtime.block_on(transfer((from, to), compresses, &input, &cuts));
+        prop_assert_eq!((done.result, &done.rest[..]), (Ok(()), next));
+        let output = if is_chunked { dechunk(done.output).0 } else { done.output };
+        let output = if compresses { gunzip(&output).unwrap() } else { output };
+        prop_assert!(output == content);
+    }
+}

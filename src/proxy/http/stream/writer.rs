@@ -1,0 +1,229 @@
+//! Encodes a head and the frames of a body for one stream.
+
+use std::io::Write as _;
+use std::task::Context;
+
+use crate::http::body::{BodyFilter, Frame};
+use crate::http::chunked::{ChunkedBody, Output};
+use crate::http::h2::encode::header_map;
+use crate::http::header_list::HeaderList;
+use crate::http::message::Framing;
+use crate::http::sink::FieldSink as _;
+use crate::net::{MessageStream, h2};
+
+use super::outgoing_head::{OutgoingHead, send_http2};
+use super::reader::{BodyError, BodyReader};
+use super::scratch::Scratch;
+
+/// The encoding state of one message. Writes never wait: the stream keeps what its socket does not
+/// accept, so the caller must flush the stream before it reads more.
+#[derive(Default)]
+pub(in crate::proxy::http) struct BodyWriter {
+    encoding: Encoding,
+    filter: Option<Box<Filtering>>,
+    /// Bytes passed to the stream. For HTTP/1 they include the head and the chunk framing.
+    written: u64,
+    has_ended: bool,
+}
+
+#[derive(Default)]
+enum Encoding {
+    /// HTTP/1 with a length, or until the connection closes. Trailers are dropped.
+    #[default]
+    Plain,
+    Chunked,
+    /// HTTP/1 chunks whose framing is already in the data.
+    Prechunked,
+    /// HTTP/2, with a decoder if the data has the chunk framing of an HTTP/1 client.
+    Http2(Option<Box<ChunkedBody>>),
+}
+
+struct Filtering {
+    filter: Box<dyn BodyFilter>,
+    output_length: u64,
+}
+
+impl BodyWriter {
+    /// A writer for a message with this `framing` on `to`. Its body comes from `reader`, if any.
+    pub(in crate::proxy::http) fn new(
+        to: &MessageStream,
+        framing: Framing,
+        reader: Option<&mut BodyReader>,
+        filter: Option<Box<dyn BodyFilter>>,
+    ) -> Self {
+        let is_prechunked = reader.as_ref().is_some_and(|reader| reader.yields_chunks());
+        let encoding = match framing {
+            _ if to.is_shared() => {
+                Encoding::Http2(is_prechunked.then(|| Box::new(ChunkedBody::new(Output::Content))))
+            }
+            Framing::Chunked if is_prechunked => Encoding::Prechunked,
+            Framing::Chunked => Encoding::Chunked,
+            _ => Encoding::Plain,
+        };
+        if let (Encoding::Plain, Some(reader)) = (&encoding, reader) {
+            reader.ignore_trailers();
+        }
+        let filter = filter.map(|filter| Box::new(Filtering { filter, output_length: 0 }));
+        BodyWriter { encoding, filter, written: 0, has_ended: false }
+    }
+
+    /// Sends `head` with the `first` frame of its body, or alone if the message has no body.
+    ///
+    /// # Errors
+    /// The stream or the filter failed.
+    pub(in crate::proxy::http) fn start(
+        &mut self,
+        cx: &mut Context<'_>,
+        to: &mut MessageStream,
+        head: OutgoingHead,
+        first: Option<Frame<'_>>,
+    ) -> Result<(), BodyError> {
+        self.has_ended = first.is_none();
+        match (head, first) {
+            (OutgoingHead::Http1(text), None) => self.write_bytes(cx, to, &text),
+            (OutgoingHead::Http1(text), Some(frame)) => self.filter(cx, to, Some(text), frame),
+            (OutgoingHead::Http2(head), _) => {
+                send_http2(head, to, first.is_some()).map_err(|_| BodyError::Write)?;
+                first.map_or(Ok(()), |frame| self.send(cx, to, frame))
+            }
+        }
+    }
+
+    /// Sends the next frame. Frames after the last one are ignored.
+    ///
+    /// # Errors
+    /// The stream or the filter failed.
+    pub(in crate::proxy::http) fn send(
+        &mut self,
+        cx: &mut Context<'_>,
+        to: &mut MessageStream,
+        frame: Frame<'_>,
+    ) -> Result<(), BodyError> {
+        if self.has_ended { Ok(()) } else { self.filter(cx, to, None, frame) }
+    }
+
+    /// Bytes passed to the stream.
+    pub(in crate::proxy::http) fn written(&self) -> u64 {
+        self.written
+    }
+
+    /// Bytes of content that the filter produced, or `None` without a filter.
+    pub(in crate::proxy::http) fn filtered_length(&self) -> Option<u64> {
+        self.filter.as_ref().map(|filtering| filtering.output_length)
+    }
+
+    /// Whether data goes to the socket unchanged.
+    pub(super) fn is_plain(&self) -> bool {
+        matches!(self.encoding, Encoding::Plain) && self.filter.is_none()
+    }
+
+    /// Sends the data that the filter has held back.
+    pub(super) fn flush_filter(
+        &mut self,
+        cx: &mut Context<'_>,
+        to: &mut MessageStream,
+    ) -> Result<(), BodyError> {
+        let Some(filtering) = &mut self.filter else { return Ok(()) };
+        let mut data = Scratch::take();
+        filtering.filter.flush(&mut data).map_err(|_| BodyError::Filter)?;
+        filtering.output_length += data.len() as u64;
+        self.encode(cx, to, None, Frame { data: &data, ..Frame::default() })
+    }
+
+    fn filter(
+        &mut self,
+        cx: &mut Context<'_>,
+        to: &mut MessageStream,
+        head: Option<Scratch>,
+        frame: Frame<'_>,
+    ) -> Result<(), BodyError> {
+        let Some(filtering) = &mut self.filter else { return self.encode(cx, to, head, frame) };
+        let mut data = Scratch::take();
+        filtering
+            .filter
+            .on_data(frame.data, frame.end, &mut data)
+            .map_err(|_| BodyError::Filter)?;
+        filtering.output_length += data.len() as u64;
+        let mut trailers = frame.trailers.cloned();
+        if let Some(trailers) = &mut trailers {
+            filtering.filter.on_trailers(trailers);
+        }
+        self.encode(cx, to, head, Frame { data: &data, trailers: trailers.as_ref(), ..frame })
+    }
+
+    /// Writes `frame`, after the HTTP/1 `head` if there is one, in a single call.
+    fn encode(
+        &mut self,
+        cx: &mut Context<'_>,
+        to: &mut MessageStream,
+        head: Option<Scratch>,
+        frame: Frame<'_>,
+    ) -> Result<(), BodyError> {
+        self.has_ended = frame.end;
+        let Frame { data, trailers, end } = frame;
+        match (&mut self.encoding, trailers) {
+            (Encoding::Http2(None), _) => self.write_http2(cx, to, frame),
+            (Encoding::Http2(Some(decoder)), _) => {
+                let mut content = Scratch::take();
+                content.extend_from_slice(data);
+                let length = decoder.filter(&mut content).map_err(BodyError::Malformed)?.forward;
+                self.write_http2(cx, to, Frame { data: &content[..length], ..frame })
+            }
+            (Encoding::Chunked, _) => {
+                let mut out = head.unwrap_or_else(Scratch::take);
+                if !data.is_empty() {
+                    // Writing to a vector cannot fail.
+                    let _ = write!(out, "{:x}\r\n", data.len());
+                    out.extend_from_slice(data);
+                    out.extend_from_slice(b"\r\n");
+                }
+                if end {
+                    out.extend_from_slice(b"0\r\n");
+                    write_trailers(&mut out, trailers.unwrap_or(HeaderList::EMPTY));
+                }
+                self.write_bytes(cx, to, &out)
+            }
+            // Without trailers, the final empty line is part of the data.
+            (Encoding::Prechunked, Some(trailers)) => {
+                let mut out = head.unwrap_or_else(Scratch::take);
+                out.extend_from_slice(data);
+                write_trailers(&mut out, trailers);
+                self.write_bytes(cx, to, &out)
+            }
+            (Encoding::Plain | Encoding::Prechunked, _) => {
+                let Some(mut head) = head else { return self.write_bytes(cx, to, data) };
+                self.written += (head.len() + data.len()) as u64;
+                to.send_with_body(cx, &mut head, data).map_err(|_| BodyError::Write)
+            }
+        }
+    }
+
+    fn write_http2(
+        &mut self,
+        cx: &mut Context<'_>,
+        to: &mut MessageStream,
+        frame: Frame<'_>,
+    ) -> Result<(), BodyError> {
+        if frame.end {
+            let trailers = frame.trailers.filter(|trailers| !trailers.is_empty()).cloned();
+            let length = self.written + frame.data.len() as u64;
+            h2::end_body(to, length, trailers.map(header_map)).map_err(|_| BodyError::Write)?;
+        }
+        self.write_bytes(cx, to, frame.data)
+    }
+
+    fn write_bytes(
+        &mut self,
+        cx: &mut Context<'_>,
+        to: &mut MessageStream,
+        bytes: &[u8],
+    ) -> Result<(), BodyError> {
+        self.written += bytes.len() as u64;
+        to.send(cx, bytes).map_err(|_| BodyError::Write)
+    }
+}
+
+fn write_trailers(out: &mut Vec<u8>, trailers: &HeaderList) {
+    out.add_all(trailers.iter());
+    out.extend_from_slice(b"\r\n");
+}
