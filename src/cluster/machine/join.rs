@@ -13,13 +13,12 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use super::clock::furthest;
 use super::tick::REFUSED_FOR;
 use super::{GossipMachine, Output};
 use crate::base::Actor;
 use crate::base::id::stable_hash;
 use crate::cluster::MOST_MEMBERS;
-use crate::cluster::membership::identity::Identity;
+use crate::cluster::membership::identity::{Identity, max_generation};
 use crate::cluster::membership::roster::MemberState;
 use crate::cluster::transport::budget::Priority;
 use crate::cluster::transport::public_ip::is_public;
@@ -54,7 +53,8 @@ impl GossipMachine {
             }
             if self.sessions.is_none() && !self.setup.public && is_public(address.ip()) {
                 if self.may_log(now, "public seed", LOG_EVERY) {
-                    tracing::error!(%address, "a peer has a public address and gossip is plaintext: not asked; seal it by `cluster.keys_file`, or write `cluster.insecure: true`");
+                    tracing::error!(%address, "skipping a peer with a public address because gossip is plaintext; set \
+                         `cluster.keys_file` to encrypt gossip, or set `cluster.insecure: true`");
                 }
                 continue;
             }
@@ -94,7 +94,7 @@ impl GossipMachine {
             return Err(Reason::PublicAddress);
         }
         let latest = self.latest(now);
-        if joiner.generation > furthest(latest) {
+        if joiner.generation > max_generation(latest) {
             self.refuse_future_generation(now, from, joiner, &join.meta.name);
             return Err(Reason::FutureGeneration);
         }
@@ -173,7 +173,7 @@ impl GossipMachine {
             }
             return;
         }
-        let accepted = challenge.highest < furthest(self.latest(now));
+        let accepted = challenge.highest < max_generation(self.latest(now));
         if challenge.highest >= own.generation && accepted {
             // Not by the clock, which may have been set to a time that no peer accepts.
             let generation = challenge.highest + 1;
@@ -188,7 +188,8 @@ impl GossipMachine {
         if self.may_log(now, "rival", LOG_EVERY) {
             tracing::error!(
                 node = name, boot = %rival, %from, address = %self.setup.address,
-                "another node claims our address: give it a `cluster.advertise_addr` of its own"
+                "another node advertises this node's address; give it a unique \
+                 `cluster.advertise_addr`"
             );
         }
         if self.sessions.is_none() && !self.setup.public && is_public(from.ip()) {
@@ -205,7 +206,8 @@ impl GossipMachine {
             return;
         }
         let fault = format!(
-            "the address {} is held by the node `{}`: give this node a `cluster.advertise_addr` of its own",
+            "the address {} is in use by node `{}`; give this node a unique \
+             `cluster.advertise_addr`",
             self.setup.address, refused.holder
         );
         self.set_fault(now, fault, REFUSED_FOR);
@@ -214,7 +216,7 @@ impl GossipMachine {
     /// Records and logs why the cluster does not admit this node; it stands for a while.
     pub(super) fn set_fault(&mut self, now: Instant, fault: String, stands: Duration) {
         if self.may_log(now, "refused", LOG_EVERY) {
-            tracing::error!("not let into the cluster: {fault}");
+            tracing::error!("cannot join the cluster: {fault}");
         }
         self.fault = Some((now + stands, fault));
     }
@@ -235,7 +237,8 @@ impl GossipMachine {
         }
         self.claimed_until = Some(now + CLAIM_SHOWN);
         if self.may_log(now, "claim", LOG_EVERY) {
-            tracing::error!(boot = %rival, address = %own.address, "another boot held our address with a later generation: if this repeats, two nodes advertise it");
+            tracing::error!(boot = %rival, address = %own.address, "another process claimed this node's address with a later generation; if this \
+                 repeats, two nodes advertise the same address");
         }
         self.driver.change_identity(now, Identity { generation: claimed + 1, ..own });
         self.rejoin.contact_lost_now(now);

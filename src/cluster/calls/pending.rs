@@ -1,0 +1,79 @@
+//! Collects the peers' responses to this node's calls.
+
+use std::collections::{HashMap, HashSet};
+
+use super::{MOST_ANSWER, NoAnswer, PeerAnswer};
+use crate::base::{Actor, NodeName};
+use crate::cluster::membership::roster::Roster;
+use crate::cluster::wire::Reason;
+use crate::cluster::wire::records::AnswerPart;
+
+/// Identifies a call. The agent never reuses an ID.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct CallId(pub u64);
+
+/// This node's calls that are waiting for responses.
+#[derive(Debug, Default)]
+pub(in crate::cluster) struct PendingCalls {
+    /// The responses so far, and the number of peers that were queried.
+    calls: HashMap<CallId, (Vec<PeerAnswer>, usize)>,
+    /// Peers that run a version without calls. They are not queried again.
+    unsupported: HashSet<Actor>,
+}
+
+/// The part of a call that goes to one peer, over one stream.
+#[derive(Debug)]
+pub(in crate::cluster) struct PeerCall {
+    pub(in crate::cluster) id: CallId,
+    pub(in crate::cluster) peer: Actor,
+    pub(in crate::cluster) name: NodeName,
+    pub(in crate::cluster) query: Vec<u8>,
+    /// The response so far. It stays `None` if the peer's version does not support calls.
+    pub(in crate::cluster) response: Option<Result<Vec<u8>, NoAnswer>>,
+}
+
+impl PendingCalls {
+    /// Registers a call that expects a result from each of `peers` peers.
+    pub(in crate::cluster) fn start(&mut self, id: CallId, peers: usize, members: &Roster) {
+        self.unsupported.retain(|actor| members.row(*actor).is_some());
+        self.calls.insert(id, (Vec::new(), peers));
+    }
+
+    pub(in crate::cluster) fn is_unsupported(&self, peer: Actor) -> bool {
+        self.unsupported.contains(&peer)
+    }
+
+    /// Records one peer's result: `failure` if there is one, and otherwise its response.
+    pub(in crate::cluster) fn record(&mut self, call: PeerCall, failure: Option<NoAnswer>) {
+        let answer = failure.map(Err).or(call.response).unwrap_or_else(|| {
+            self.unsupported.insert(call.peer);
+            Err(NoAnswer::Older)
+        });
+        if let Some((results, _)) = self.calls.get_mut(&call.id) {
+            results.push(PeerAnswer { node: call.name, answer });
+        }
+    }
+
+    /// Removes the call if every peer has a result, and returns the results sorted by node name.
+    pub(in crate::cluster) fn take_complete(&mut self, id: CallId) -> Option<Vec<PeerAnswer>> {
+        self.calls.get(&id).filter(|(results, expected)| results.len() == *expected)?;
+        let (mut results, _) = self.calls.remove(&id)?;
+        results.sort_by(|a, b| a.node.cmp(&b.node));
+        Some(results)
+    }
+}
+
+impl PeerCall {
+    /// Appends a chunk to the response.
+    pub(in crate::cluster) fn receive(&mut self, part: &AnswerPart) -> Result<(), Reason> {
+        if part.refusal != 0 {
+            self.response = Some(Err(NoAnswer::of_number(part.refusal)));
+        } else if let Ok(response) = self.response.get_or_insert_with(|| Ok(Vec::new())) {
+            response.extend_from_slice(&part.piece);
+            if response.len() > MOST_ANSWER {
+                return Err(Reason::TooLong);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,107 @@
+//! Permit and bandwidth messages for one peer, packed into as few datagrams as possible.
+
+use std::collections::BTreeMap;
+
+use crate::cluster::permits::{Grant, HolderReport};
+use crate::cluster::wire::MAX_PAYLOAD;
+use crate::cluster::wire::encoding::encode;
+use crate::cluster::wire::permits::{
+    BandwidthReport, PermitGrantRow, PermitGrants, PermitReport, PermitReportRow,
+};
+use crate::cluster::wire::records::Record;
+use crate::traffic::{BandwidthDemand, CapKey};
+
+/// Messages for one peer. Rows are grouped by limit ID, because a record covers one limit.
+#[derive(Default)]
+pub(in crate::cluster) struct Batch {
+    reports: BTreeMap<u64, Vec<PermitReportRow>>,
+    grants: BTreeMap<u64, Vec<PermitGrantRow>>,
+    demands: BTreeMap<u64, Vec<(u64, u64, u64, bool)>>,
+    records: Vec<Record>,
+}
+
+impl Batch {
+    pub(in crate::cluster) fn push_report(&mut self, key: CapKey, report: &HolderReport) {
+        self.reports.entry(key.limit.0).or_default().push(PermitReportRow::new(key.key, report));
+    }
+
+    pub(in crate::cluster) fn push_grant(&mut self, key: CapKey, grant: &Grant) {
+        self.grants.entry(key.limit.0).or_default().push(PermitGrantRow::new(key.key, grant));
+    }
+
+    pub(in crate::cluster) fn push_demand(&mut self, demand: BandwidthDemand) {
+        let BandwidthDemand { key, rate, moved, hungry } = demand;
+        self.demands.entry(key.limit.0).or_default().push((key.key.0, rate, moved, hungry));
+    }
+
+    pub(in crate::cluster) fn push(&mut self, record: Record) {
+        self.records.push(record);
+    }
+
+    pub(in crate::cluster) fn into_payloads(self) -> Vec<Vec<u8>> {
+        let mut packer = Packer::default();
+        for (limit, rows) in self.reports {
+            packer.add_rows(&rows, |rows| Record::PermitReport(PermitReport { limit, rows }));
+        }
+        for (limit, rows) in self.grants {
+            packer.add_rows(&rows, |rows| Record::PermitGrants(PermitGrants { limit, rows }));
+        }
+        for (limit, rows) in self.demands {
+            packer.add_rows(&rows, |rows| Record::BandwidthReport(BandwidthReport { limit, rows }));
+        }
+        for record in self.records {
+            packer.add(&record.bytes());
+        }
+        packer.finish()
+    }
+}
+
+/// Packs records into payloads.
+#[derive(Default)]
+struct Packer {
+    /// The payload that is being filled.
+    payload: Vec<u8>,
+    full: Vec<Vec<u8>>,
+}
+
+impl Packer {
+    fn add(&mut self, record: &[u8]) {
+        if self.payload.len() + record.len() > MAX_PAYLOAD {
+            self.full.push(std::mem::take(&mut self.payload));
+        }
+        self.payload.extend_from_slice(record);
+    }
+
+    /// Adds `rows` in records that each fill the rest of a payload.
+    fn add_rows<T: Copy + serde::Serialize>(
+        &mut self,
+        rows: &[T],
+        record: impl Fn(Vec<T>) -> Record,
+    ) {
+        /// Maximum record overhead: type and length, limit ID, row count.
+        const HEADER: usize = 3 + 9 + 3;
+        let (mut bytes, mut part) = (HEADER, Vec::new());
+        for row in rows {
+            let mut encoded = Vec::with_capacity(64);
+            encode(row, &mut encoded);
+            if self.payload.len() + bytes + encoded.len() > MAX_PAYLOAD {
+                if !part.is_empty() {
+                    let encoded = record(std::mem::take(&mut part)).bytes();
+                    self.payload.extend_from_slice(&encoded);
+                }
+                self.full.push(std::mem::take(&mut self.payload));
+                bytes = HEADER;
+            }
+            bytes += encoded.len();
+            part.push(*row);
+        }
+        if !part.is_empty() {
+            self.add(&record(part).bytes());
+        }
+    }
+
+    fn finish(mut self) -> Vec<Vec<u8>> {
+        self.full.extend(Some(self.payload).filter(|last| !last.is_empty()));
+        self.full
+    }
+}
