@@ -407,8 +407,9 @@ rules:
         ("rules[1].backend_tls.pinned_cert", "FIFO"),
     ] {
         let fault = said.lines().find(|line| line.contains(&format!(" {place}: ")));
-        let words = format!("it is a {kind}, not a regular file; write the path of a ");
-        assert!(fault.is_some_and(|line| line.contains(&words)), "{place}: {said}");
+        let words = format!("it is a {kind}, not a regular file; ");
+        let hint = fault.and_then(|line| Some(line.split_once(&words)?.1));
+        assert!(hint.is_some_and(|hint| hint.contains("the path of a ")), "{place}: {said}");
     }
 }
 

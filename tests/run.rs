@@ -324,7 +324,7 @@ rules: [{{ listen: \"127.0.0.1:{listen}\", backends: [\"{}\"], tls: {{ cert: a.c
     let good = || told("ready ") && !told("are of no use");
     let [second, its_key] = certificate();
     fs::write(&cert, second).unwrap();
-    let unfit = || told("a.key is not the key of");
+    let unfit = || told("a.key does not match");
     assert!(holds_within(SOON, unfit), "the new certificate was not seen:\n{}", status(admin));
     fs::write(&key, &its_key).unwrap();
     assert!(holds_within(SOON, good), "its key was not seen:\n{}", status(admin));
@@ -434,7 +434,7 @@ rules: [{{ listen: \"127.0.0.1:{listen}\", backends: [\"{}\"], tls: {{ cert: a.c
     fs::write(&file, text(taken.port())).unwrap();
     let _node = start_with_last_good(&file);
     assert!(holds_within(SOON, || serves(second)), "the last good one does not run");
-    let told = || shown().contains("another program listens there");
+    let told = || shown().contains("another process is listening");
     assert!(holds_within(SOON, told), "{}", shown());
 }
 

@@ -55,7 +55,11 @@ impl Users {
         users.sort_by(|(a, ..): &(Box<str>, u64, _), (b, ..)| a.cmp(b));
         for pair in users.windows(2).filter(|pair| pair[0].0 == pair[1].0) {
             let what = format!("the user is already defined on line {}", pair[0].1);
-            errors.push(UserFault { line: pair[1].1, what, remedy: "keep one of them".into() });
+            errors.push(UserFault {
+                line: pair[1].1,
+                what,
+                remedy: "remove one of the two entries".into(),
+            });
         }
         errors.sort_by_key(|error| error.line);
         let users = users.into_iter().map(|(name, _, hash)| (name, hash)).collect();

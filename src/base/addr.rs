@@ -94,7 +94,7 @@ pub enum EndpointError {
     #[error("{}", of_url(.0).unwrap_or_else(|| format!("`{}` has a port that is not a number from 0 to 65535", .0)))]
     BadPort(String),
     /// Neither an address nor a DNS name.
-    #[error("{}", of_url(.0).unwrap_or_else(|| format!("`{}` is neither an IP address nor a DNS name; IPv6 is written `[::1]:8080`", .0)))]
+    #[error("{}", of_url(.0).unwrap_or_else(|| format!("`{}` is neither an IP address nor a DNS name; write IPv6 addresses as `[::1]:8080`", .0)))]
     BadHost(String),
 }
 

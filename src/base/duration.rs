@@ -21,13 +21,13 @@ impl DurationError {
     pub fn remedy(&self) -> String {
         match self {
             DurationError::NoUnit(number) => {
-                format!("write `{number}s` for seconds, `{number}ms` for thousandths")
+                format!("write `{number}s` for seconds, `{number}ms` for milliseconds")
             }
             DurationError::Months(number) => {
                 let days = number.parse::<u64>().unwrap_or(1).saturating_mul(30);
                 format!("write `{number}m` for minutes, `{days}d` for months")
             }
-            DurationError::OutOfRange => "write less".to_owned(),
+            DurationError::OutOfRange => "use a shorter duration".to_owned(),
             DurationError::Unreadable => {
                 "write numbers and units (ms, s, m, h, d), for example `3s` or `1h 30m`".to_owned()
             }
@@ -114,7 +114,7 @@ mod tests {
     #[test]
     fn what_could_be_two_is_refused_with_both() {
         let remedy = |text| parse_duration(text).unwrap_err().remedy();
-        assert_eq!(remedy("3"), "write `3s` for seconds, `3ms` for thousandths");
+        assert_eq!(remedy("3"), "write `3s` for seconds, `3ms` for milliseconds");
         assert_eq!(remedy("10M"), "write `10m` for minutes, `300d` for months");
         assert_eq!(remedy("1h 2 M"), "write `2m` for minutes, `60d` for months");
         assert!(remedy("1.5").contains("`1.5s`"));

@@ -14,7 +14,7 @@ where
         let inner = tokio::spawn(task);
         let _abort = AbortOnDrop(inner.abort_handle());
         if inner.await.is_err_and(|error| error.is_panic()) {
-            tracing::error!(task = name, "a task panicked; its work has stopped");
+            tracing::error!(task = name, "background task panicked and stopped");
         }
     })
 }

@@ -11,7 +11,7 @@ pub enum TextError {
     #[error("line {0} is not UTF-8 text")]
     Utf8(u64),
     /// Has the mark of UTF-16 and goes on otherwise.
-    #[error("it begins as UTF-16 text and is none")]
+    #[error("it has a UTF-16 byte order mark but is not valid UTF-16")]
     Utf16,
 }
 
@@ -121,7 +121,7 @@ pub fn first_fault(faults: &str, all: &str) -> String {
     let first = lines.next().unwrap_or_default();
     match lines.count() {
         0 => first.to_owned(),
-        more => format!("{} faults ({all}), the first: {first}", more + 1),
+        more => format!("{} errors ({all}), the first: {first}", more + 1),
     }
 }
 
@@ -166,7 +166,7 @@ mod tests {
         assert_eq!(first_fault("a: no", "there"), "a: no");
         assert_eq!(
             first_fault("a: no\nb: no\nc: no", "there"),
-            "3 faults (there), the first: a: no"
+            "3 errors (there), the first: a: no"
         );
     }
 }

@@ -24,7 +24,7 @@ pub struct ClientHello {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ClientHelloError {
     /// The client speaks something else.
-    #[error("this is no TLS")]
+    #[error("not a TLS handshake")]
     NotTls,
     /// The bytes begin like TLS and break its rules.
     #[error("the ClientHello is malformed: {0}")]
@@ -67,7 +67,7 @@ fn message(bytes: &[u8]) -> Result<Option<Cow<'_, [u8]>>, ClientHelloError> {
         }
         had += record.payload.len();
         if had > 0 && head[0] != CLIENT_HELLO {
-            return Err(ClientHelloError::Malformed("another message comes first"));
+            return Err(ClientHelloError::Malformed("unexpected handshake message type"));
         }
         if had >= MESSAGE_HEADER {
             let body = u32::from_be_bytes([0, head[1], head[2], head[3]]) as usize;
@@ -123,19 +123,19 @@ impl<'a> Record<'a> {
         let other =
             |what| if first { ClientHelloError::NotTls } else { ClientHelloError::Malformed(what) };
         if bytes.first().is_some_and(|kind| *kind != HANDSHAKE) {
-            return Err(other("another record comes before its end"));
+            return Err(other("interrupted by a non-handshake record"));
         }
         // The minor version has been 1 to 3 in hellos and means nothing.
         if bytes.get(1).is_some_and(|major| *major != 3) {
-            return Err(other("a record has an unknown version"));
+            return Err(other("unknown record version"));
         }
         let Some(header) = bytes.get(..RECORD_HEADER) else { return Ok(None) };
         let length = usize::from(u16::from_be_bytes([header[3], header[4]]));
         if length == 0 {
-            return Err(ClientHelloError::Malformed("a record is empty"));
+            return Err(ClientHelloError::Malformed("empty record"));
         }
         if length > LARGEST_RECORD {
-            return Err(ClientHelloError::Malformed("a record is longer than a record may be"));
+            return Err(ClientHelloError::Malformed("record exceeds the maximum size"));
         }
         let payload = payload(bytes);
         Ok(Some(Record { payload, whole: payload.len() == length }))
@@ -191,26 +191,26 @@ impl<'a> Fields<'a> {
 }
 
 fn read_body(body: &[u8]) -> Result<ClientHello, ClientHelloError> {
-    let mut fields = Fields { rest: body, what: "it ends too early" };
+    let mut fields = Fields { rest: body, what: "truncated message" };
     if fields.short()? >> 8 != 3 {
-        return Err(ClientHelloError::Malformed("an unknown version"));
+        return Err(ClientHelloError::Malformed("unknown protocol version"));
     }
     let _random = fields.take(32)?;
     if fields.small()?.len() > 32 {
-        return Err(ClientHelloError::Malformed("the session id is too long"));
+        return Err(ClientHelloError::Malformed("session ID too long"));
     }
     let suites = fields.large()?;
     if suites.is_empty() || !suites.len().is_multiple_of(2) {
-        return Err(ClientHelloError::Malformed("the list of cipher suites"));
+        return Err(ClientHelloError::Malformed("invalid cipher suite list"));
     }
     if fields.small()?.is_empty() {
-        return Err(ClientHelloError::Malformed("the list of compressions"));
+        return Err(ClientHelloError::Malformed("invalid compression method list"));
     }
     // TLS 1.0 knows hellos without extensions.
     if fields.rest.is_empty() {
         return Ok(ClientHello::default());
     }
-    fields.what = "the list of extensions";
+    fields.what = "invalid extension list";
     let extensions = fields.large()?;
     if !fields.rest.is_empty() {
         return Err(fields.fault());
@@ -229,7 +229,7 @@ fn read_extensions(mut extensions: Fields<'_>) -> Result<ClientHello, ClientHell
             _ => false,
         };
         if twice {
-            return Err(ClientHelloError::Malformed("an extension comes twice"));
+            return Err(ClientHelloError::Malformed("duplicate extension"));
         }
     }
     Ok(ClientHello {
@@ -239,12 +239,12 @@ fn read_extensions(mut extensions: Fields<'_>) -> Result<ClientHello, ClientHell
 }
 
 fn read_server_name(extension: &[u8]) -> Result<Option<String>, ClientHelloError> {
-    let mut names = Fields { rest: extension, what: "the server name" }.list()?;
+    let mut names = Fields { rest: extension, what: "invalid SNI extension" }.list()?;
     let mut found = None;
     while !names.rest.is_empty() {
         let (kind, name) = (names.byte()?, names.large()?);
         if kind == HOST_NAME && found.replace(name).is_some() {
-            return Err(ClientHelloError::Malformed("two server names"));
+            return Err(ClientHelloError::Malformed("multiple server names"));
         }
     }
     found.map_or(Ok(None), host_name)
@@ -253,7 +253,7 @@ fn read_server_name(extension: &[u8]) -> Result<Option<String>, ClientHelloError
 /// The name as routes have it, in lower case and without a dot at the end; `None` for an address,
 /// which RFC 6066 forbids and clients send.
 fn host_name(name: &[u8]) -> Result<Option<String>, ClientHelloError> {
-    let bad = ClientHelloError::Malformed("the server name is no DNS name");
+    let bad = ClientHelloError::Malformed("server name is not a valid DNS name");
     let name = str::from_utf8(name).map_err(|_| bad)?;
     let name = name.strip_suffix('.').unwrap_or(name);
     if name.parse::<IpAddr>().is_ok() {
@@ -270,7 +270,7 @@ fn host_name(name: &[u8]) -> Result<Option<String>, ClientHelloError> {
 }
 
 fn read_alpn(extension: &[u8]) -> Result<Vec<Vec<u8>>, ClientHelloError> {
-    let mut protocols = Fields { rest: extension, what: "the list of protocols" }.list()?;
+    let mut protocols = Fields { rest: extension, what: "invalid ALPN extension" }.list()?;
     let mut all = Vec::new();
     while !protocols.rest.is_empty() {
         let protocol = protocols.small()?;

@@ -28,20 +28,20 @@ fn explain(port: u16, tables: &str, range: &str) -> String {
     });
     let states: Vec<&str> = states.collect();
     if states.is_empty() || states.contains(&"0A") {
-        return "another program listens there (see `ss -ltnp`): stop it, or choose another port"
+        return "another process is listening on this port (see `ss -ltnp`): stop it, or choose another port"
             .to_owned();
     }
     let mut ends = range.split_whitespace().map(|end| end.parse::<u16>().ok());
     let holder = match (ends.next().flatten(), ends.next().flatten()) {
         (Some(first), Some(last)) if (first..=last).contains(&port) => format!(
-            "an outgoing connection has this port, as it is one of those that the kernel gives them ({first} \
+            "an outgoing connection is using this port, which is in the ephemeral port range ({first} \
              to {last})"
         ),
-        _ => "a connection has this port".to_owned(),
+        _ => "a connection is using this port".to_owned(),
     };
     format!(
         "{holder}; `ss -tanp 'sport = :{port}'` shows it. Choose another port, or reserve this one in \
-         `net.ipv4.ip_local_reserved_ports` and try again when the connection is over"
+         `net.ipv4.ip_local_reserved_ports` and try again after the connection closes"
     )
 }
 
@@ -58,16 +58,16 @@ mod tests {
         let connection = line("0100007F:9C40", "01");
         let said = explain(40_000, &(head.clone() + &connection), RANGE);
         assert!(
-            said.starts_with("an outgoing connection has this port, as it is one of"),
+            said.starts_with("an outgoing connection is using this port, which is in"),
             "{said}"
         );
         assert!(said.contains("`ss -tanp 'sport = :40000'`"), "{said}");
         let said = explain(40_000, &connection, "50000 60000");
-        assert!(said.starts_with("a connection has this port; "), "{said}");
+        assert!(said.starts_with("a connection is using this port; "), "{said}");
         // Connections of a listener have its port as well.
         for tables in [head.clone(), connection + &line("00000000:9C40", "0A")] {
             let said = explain(40_000, &tables, RANGE);
-            assert!(said.starts_with("another program listens there"), "{said}");
+            assert!(said.starts_with("another process is listening on this port"), "{said}");
         }
     }
 
@@ -80,8 +80,12 @@ mod tests {
             port_in_use(&error, &address).unwrap()
         };
         assert!(
-            said(client.local_addr().unwrap()).contains("an outgoing connection has this port")
+            said(client.local_addr().unwrap())
+                .contains("an outgoing connection is using this port")
         );
-        assert!(said(server.local_addr().unwrap()).contains("another program listens there"));
+        assert!(
+            said(server.local_addr().unwrap())
+                .contains("another process is listening on this port")
+        );
     }
 }

@@ -49,13 +49,13 @@ pub enum HeaderFault {
     #[error("the PROXY header is malformed: {0}")]
     Malformed(&'static str),
     /// Well-formed, but of a command or a transport that is not relayed here.
-    #[error("the PROXY header asks for what is not known here: {0}")]
+    #[error("the PROXY header is not supported: {0}")]
     Unsupported(&'static str),
     /// A line without an end, or more bytes than we would keep.
     #[error("the PROXY header is too long")]
     TooLarge,
     /// The checksum in the header does not match its bytes.
-    #[error("the PROXY header has a wrong checksum")]
+    #[error("the PROXY header has an incorrect checksum")]
     Checksum,
 }
 

@@ -94,7 +94,9 @@ pub enum ResolveError {
     NoAddress(Arc<str>),
     /// No name server is configured, none answers on this machine, and `/etc/hosts` does not know
     /// the name.
-    #[error("cannot resolve `{0}`: it is not in /etc/hosts and /etc/resolv.conf names no server")]
+    #[error(
+        "cannot resolve `{0}`: it is not in /etc/hosts and /etc/resolv.conf lists no name server"
+    )]
     NoServer(Arc<str>),
     /// The lookup failed: no server could answer, or only with addresses that this host cannot reach.
     #[error("cannot resolve `{name}`: {error}")]
@@ -105,7 +107,7 @@ pub enum ResolveError {
         error: String,
     },
     /// The name server configuration cannot be used.
-    #[error("cannot use the name servers of /etc/resolv.conf: {0}")]
+    #[error("cannot use the name servers in /etc/resolv.conf: {0}")]
     Setup(String),
 }
 
@@ -146,7 +148,8 @@ impl Resolver {
             timeout: Duration::from_secs(1),
             ..Settings::parse(b"search .", None, addr.port())
         };
-        let servers = NameServers::new(settings, false).expect("it takes no files to ask a server");
+        let servers =
+            NameServers::new(settings, false).expect("a fixed name server needs no system files");
         Resolver {
             hosts: Arc::new(PathBuf::new()),
             servers: Arc::new(ServerSource::Fixed(Arc::new(servers))),
@@ -192,7 +195,7 @@ impl Resolver {
             }
         }
         if left_out {
-            let error = "this host has no address of the family that the name's addresses have";
+            let error = "its addresses are all in an IP family (IPv4 or IPv6) that this host lacks";
             return Err(failed(error.to_owned()));
         }
         Err(ResolveError::NoAddress(Arc::clone(name)))
@@ -217,10 +220,7 @@ impl Resolver {
         let own_domain = resolv_conf::Config::new().get_system_domain();
         let settings = Settings::parse(&[&text, environment.as_bytes()].concat(), own_domain, port);
         if settings.none_named {
-            tracing::info!(
-                "/etc/resolv.conf names no DNS server: names are resolved by /etc/hosts, and by the \
-                 name server on this machine if there is one"
-            );
+            tracing::info!("no name server in /etc/resolv.conf; using /etc/hosts and localhost");
         } else if current.is_some() {
             tracing::info!(servers = ?settings.servers, "/etc/resolv.conf has changed");
         }

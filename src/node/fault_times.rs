@@ -59,7 +59,7 @@ mod tests {
         assert_eq!(look(Some("no"), Some("other"), 3.0), both);
         assert_eq!(look(None, None, 4.0), []);
         let [(several, _)] = &look(None, Some("a\nb"), 4.5)[..] else { panic!("one cause") };
-        assert_eq!(several, "keys: 2 faults (`tidegate status` there lists them), the first: a");
+        assert_eq!(several, "keys: 2 errors (`tidegate status` there lists them), the first: a");
         assert_eq!(look(None, None, 4.8), []);
         assert_eq!(look(Some("no"), None, 5.0), [("file: no".to_owned(), 5.0)]);
     }

@@ -151,7 +151,7 @@ fn answers_are_counted_by_status_and_refusals_alone_are_a_failure() {
 
     let plain = bench(&format!("http https://{}/ --duration 200ms", backend.address));
     let said = text(&plain.stderr);
-    assert!(said.contains("the peer speaks no TLS; without TLS write `http://`"), "{said}");
+    assert!(said.contains("the peer does not use TLS; without TLS write `http://`"), "{said}");
 }
 
 #[test]

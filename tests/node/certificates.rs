@@ -59,7 +59,7 @@ async fn a_certificate_and_then_its_key_are_changed_and_the_old_ones_serve_until
     let (cert, key) = self_signed("two");
     fs::write(dir.path().join("a.crt"), cert).unwrap();
     assert_eq!(node.reload_certificates().await, Reload::Refused);
-    assert!(fault(&world).await.unwrap().contains("is not the key of"));
+    assert!(fault(&world).await.unwrap().contains("does not match the certificate"));
     assert_eq!(shown(node), "one");
     fs::write(dir.path().join("a.key"), key).unwrap();
     assert_eq!(node.reload_certificates().await, Reload::Applied);

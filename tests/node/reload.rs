@@ -151,7 +151,7 @@ async fn a_listener_that_cannot_be_bound_refuses_the_whole_reload() {
 
     let status: Status = world.view("/api/v1/status").await;
     let error = status.config.error.unwrap();
-    assert!(error.contains("8009") && error.contains("another program listens"), "{error}");
+    assert!(error.contains("8009") && error.contains("another process is listening"), "{error}");
     assert!(served(world.at(8001)).await, "the old rule is gone");
     assert!(!served(world.at(8002)).await, "half of the reload was taken");
 

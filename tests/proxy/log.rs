@@ -171,9 +171,12 @@ async fn a_connection_refused_in_its_handshake_is_logged_with_its_name_and_the_r
     let lines = lines(dir.path());
     let [untrusted, plain] = &lines[..] else { panic!("{lines:?}") };
     assert_eq!(untrusted["server_name"], "localhost");
-    let fault = "the certificate is not trusted: nobody who is trusted has signed it";
+    let fault = "the certificate is not trusted: it is not signed by a trusted CA";
     assert_eq!(untrusted["fault"], fault);
-    assert_eq!((&plain["fault"], plain["server_name"].is_null()), (&"this is no TLS".into(), true));
+    assert_eq!(
+        (&plain["fault"], plain["server_name"].is_null()),
+        (&"not a TLS handshake".into(), true)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

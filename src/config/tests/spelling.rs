@@ -125,7 +125,7 @@ fn variables_are_those_of_the_environment() {
 #[test]
 fn what_can_never_match_or_mean_one_thing_is_refused_with_what_to_write() {
     for (text, remedy) in [
-        ("connect_timeout: 3", "write `3s` for seconds, `3ms` for thousandths"),
+        ("connect_timeout: 3", "write `3s` for seconds, `3ms` for milliseconds"),
         ("idle_timeout: 10M", "write `10m` for minutes, `300d` for months"),
         ("panic_threshold: 0.5", "write `50%` or `0.5%`"),
         ("bandwidth_limit: { client: { upload_per_sec: 10m } }", "write `10MiB` or `10000000`"),

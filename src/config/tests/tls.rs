@@ -147,15 +147,15 @@ fn each_fault_of_tls_is_reported_at_its_key() {
         ),
         (".cert", "cannot be read", "{ cert: none.crt, key: a.key }"),
         (".key", "cannot be read", "{ cert: a.crt, key: none.key }"),
-        (".key", "is not the key of", "{ cert: a.crt, key: other.key }"),
+        (".key", "does not match the certificate", "{ cert: a.crt, key: other.key }"),
         (".cert", "contains no certificate", "{ cert: empty, key: a.key }"),
-        (".ocsp", "is no OCSP response in DER", "{ cert: a.crt, key: a.key, ocsp: empty }"),
+        (".ocsp", "is not a DER-encoded OCSP response", "{ cert: a.crt, key: a.key, ocsp: empty }"),
         (
             ".ocsp",
-            "says that the certificate is revoked",
+            "reports the certificate status as revoked",
             "{ cert: a.crt, key: a.key, ocsp: bad.der }",
         ),
-        (".ocsp", "another certificate", "{ cert: another.crt, key: another.key, ocsp: a.der }"),
+        (".ocsp", "different certificate", "{ cert: another.crt, key: another.key, ocsp: a.der }"),
         (
             ".certificates[0].ocsp",
             "OCSP",
@@ -164,7 +164,7 @@ fn each_fault_of_tls_is_reported_at_its_key() {
         (".certificates[0].key", "is missing", "{ certificates: [{ cert: a.crt }] }"),
         (
             ".certificates[0].key",
-            "is not the key",
+            "does not match",
             "{ certificates: [{ cert: a.crt, key: b.key }] }",
         ),
         (".client_ca", "contains no certificate", "{ cert: a.crt, key: a.key, client_ca: empty }"),
@@ -210,7 +210,7 @@ fn a_certificate_alone_does_where_its_file_holds_the_key_behind_an_authority() {
     };
     assert!(pool.certificate.is_some());
     let wrong = dir.reported("tls: { cert: a.pem, key: client.key }");
-    assert!(wrong[0].contains("client.key is not the key of"), "{wrong:?}");
+    assert!(wrong[0].contains("client.key does not match"), "{wrong:?}");
 }
 
 #[test]
@@ -509,7 +509,7 @@ fn authorization_is_read_in_both_forms() {
         let reported = dir.reported(&format!("{tls}authorization: {{ rules: [{bad}] }}"));
         assert_eq!(reported.len(), 1, "{reported:?}");
         assert!(reported[0].starts_with("rules[0].authorization.rules[0]: "), "{reported:?}");
-        let remedies = ["write IDENTITY-allow-BACKEND or", "write the backend as it stands"];
+        let remedies = ["write IDENTITY-allow-BACKEND or", "write the backend as it appears"];
         assert!(remedies.iter().any(|remedy| reported[0].contains(remedy)), "{reported:?}");
     }
     let reported =
@@ -541,11 +541,15 @@ fn a_rule_that_could_never_match_is_a_fault() {
     let who = "identity: a, action: deny";
     for (field, words, written) in [
         ("[0].identity", "CN=client.a", "{ identity: CN=client.a, action: deny }".to_owned()),
-        ("[0].identity", "spaces or quotes", "{ identity: \"'a'\", action: deny }".to_owned()),
+        ("[0].identity", "whitespace or quotes", "{ identity: \"'a'\", action: deny }".to_owned()),
         ("[0].identity", "the text is empty", "{ identity: \"\", action: deny }".to_owned()),
         ("[0].identity", "`?` stands for", "{ identity: client.?, action: deny }".to_owned()),
         ("[0]", "CN=client.a", "CN=client.a-deny-127.0.0.1:8081".to_owned()),
-        ("[0]", "names nobody before its action", "\"client.a -deny-127.0.0.1:8081\"".to_owned()),
+        (
+            "[0]",
+            "no valid identity before its action",
+            "\"client.a -deny-127.0.0.1:8081\"".to_owned(),
+        ),
         ("[0]", "can be reached", "a-deny-0.0.0.0:8081".to_owned()),
         ("[0].route", "no route for x.test", format!("{{ {who}, route: x.test }}")),
         (
@@ -662,27 +666,27 @@ fn likely_mistakes_are_warnings_and_each_is_given_once() {
     let crl = |file: &str| format!("tls: {{ {TLS}, client_ca: ca.crt, client_crl: {file} }}");
     let rights = "authorization: { rules: [\"a-deny-127.0.0.1:8081\"] }";
     for (field, words, more) in [
-        ("tls.cert", "has expired on 20", shown("old")),
+        ("tls.cert", "expired on 20", shown("old")),
         ("tls.cert", "expires on 20", shown("ending")),
-        ("tls.cert", "not good before 20", shown("early")),
+        ("tls.cert", "not valid before 20", shown("early")),
         ("tls.cert", "is for no server", shown("for-clients")),
         ("backend_tls.cert", "is for no client", begun("for-servers")),
         ("tls.key", "others than its owner may read", shown("open")),
         ("tls.alpn", "a TCP backend must speak h2 itself", format!("tls: {{ {TLS}, alpn: [h2] }}")),
         (
             "tls.client_ca",
-            "is believed all the same",
+            "is still trusted until",
             format!("tls: {{ {TLS}, client_ca: old.crt }}"),
         ),
-        ("backend_tls.ca", "has expired", "backend_tls: { ca: old.crt }".to_owned()),
+        ("backend_tls.ca", "expired on", "backend_tls: { ca: old.crt }".to_owned()),
         ("tls.client_crl", "the revocation list of `test` in ", crl("stale.crl")),
-        ("tls.client_crl", "has expired on 2021-01-01, and holds on", crl("stale.crl")),
+        ("tls.client_crl", "expired on 2021-01-01, and is still enforced", crl("stale.crl")),
         (
             "tls.client_crl",
             "has no list of `test`: whom it has signed is refused",
             crl("strange.crl"),
         ),
-        ("tls.ocsp", "is shown no more", format!("tls: {{ {TLS}, ocsp: over.der }}")),
+        ("tls.ocsp", "is no longer stapled", format!("tls: {{ {TLS}, ocsp: over.der }}")),
         (
             "tls.certificates[0].server_name",
             "`www.example.org` is not among the certificate's names: localhost, *.example.com",

@@ -41,7 +41,7 @@ pub(super) fn read(bytes: &[u8]) -> Result<Option<(Header, usize)>, HeaderFault>
 /// as there is one.
 fn parse(line: &[u8], whole: bool) -> Result<Option<Header>, HeaderFault> {
     let rest = line.get(BEGINNING.len()..).unwrap_or_default();
-    let unknown_family = HeaderFault::Malformed("neither TCP4 nor TCP6 nor UNKNOWN");
+    let unknown_family = HeaderFault::Malformed("expected TCP4, TCP6 or UNKNOWN");
     let known = FAMILIES.iter().find(|(word, _)| begins(rest, word)).ok_or(unknown_family)?;
     let Some(rest) = rest.strip_prefix(known.0) else {
         return if whole { Err(unknown_family) } else { Ok(None) };
@@ -52,13 +52,13 @@ fn parse(line: &[u8], whole: bool) -> Result<Option<Header>, HeaderFault> {
         return if apart { Ok(whole.then_some(Header::LOCAL)) } else { Err(unknown_family) };
     }
     if !rest.iter().all(|byte| byte.is_ascii_hexdigit() || b".: ".contains(byte)) {
-        return Err(HeaderFault::Malformed("a byte that no address has"));
+        return Err(HeaderFault::Malformed("invalid character in an address or port"));
     }
     if !whole {
         return Ok(None);
     }
     let wrong_fields =
-        HeaderFault::Malformed("not two addresses and two ports, each behind one space");
+        HeaderFault::Malformed("expected two addresses and two ports, separated by single spaces");
     let text = str::from_utf8(rest).map_err(|_| wrong_fields)?;
     let words: Vec<_> = text.split(' ').collect();
     let [source, destination, from, to] = words[..] else { return Err(wrong_fields) };
@@ -77,12 +77,12 @@ fn parse(line: &[u8], whole: bool) -> Result<Option<Header>, HeaderFault> {
 fn ip<T: FromStr + Into<IpAddr>>(text: &str) -> Result<IpAddr, HeaderFault> {
     text.parse::<T>()
         .map(Into::into)
-        .map_err(|_| HeaderFault::Malformed("an address that is none of its family"))
+        .map_err(|_| HeaderFault::Malformed("invalid address for the address family"))
 }
 
 fn port(text: &str) -> Result<u16, HeaderFault> {
     let plain = text == "0" || !text.starts_with('0');
     let digits = text.bytes().all(|byte| byte.is_ascii_digit());
     let port = text.parse().ok().filter(|_| plain && digits);
-    port.ok_or(HeaderFault::Malformed("a port that is no number from 0 to 65535"))
+    port.ok_or(HeaderFault::Malformed("port is not a number from 0 to 65535"))
 }

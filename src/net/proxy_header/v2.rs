@@ -23,8 +23,8 @@ pub(super) fn read(bytes: &[u8]) -> Result<Option<(Header, usize)>, HeaderFault>
     let Some(&command) = bytes.get(12) else { return Ok(None) };
     match command {
         LOCAL | PROXY => {}
-        _ if command >> 4 == 2 => return Err(HeaderFault::Unsupported("the command")),
-        _ => return Err(HeaderFault::Malformed("the version")),
+        _ if command >> 4 == 2 => return Err(HeaderFault::Unsupported("unknown command")),
+        _ => return Err(HeaderFault::Malformed("unknown version")),
     }
     let Some(&family) = bytes.get(13) else { return Ok(None) };
     let addresses = if command == LOCAL { 0 } else { size(family)? };
@@ -34,7 +34,7 @@ pub(super) fn read(bytes: &[u8]) -> Result<Option<(Header, usize)>, HeaderFault>
         return Err(HeaderFault::TooLarge);
     }
     if length < addresses {
-        return Err(HeaderFault::Malformed("too short for its addresses"));
+        return Err(HeaderFault::Malformed("truncated address block"));
     }
     let Some(whole) = bytes.get(..FIXED + length) else { return Ok(None) };
     // The sender's own connection, a health check: all that follows is to be skipped.
@@ -53,7 +53,7 @@ fn size(family: u8) -> Result<usize, HeaderFault> {
         TCP4 => Ok(12),
         TCP6 => Ok(36),
         UNIX => Ok(216),
-        _ => Err(HeaderFault::Unsupported("the family or the transport")),
+        _ => Err(HeaderFault::Unsupported("address family or transport protocol")),
     }
 }
 
@@ -86,16 +86,16 @@ fn pair<const N: usize>(
 fn verify(whole: &[u8], tlvs: &[u8]) -> Result<(), HeaderFault> {
     let (mut rest, mut sum) = (tlvs, None);
     while let [kind, more @ ..] = rest {
-        let cut = HeaderFault::Malformed("the lengths of its TLVs do not add up");
+        let cut = HeaderFault::Malformed("TLV lengths do not match the header length");
         let (length, more) = more.split_first_chunk::<2>().ok_or(cut)?;
         let length = usize::from(u16::from_be_bytes(*length));
         let (value, more) = more.split_at_checked(length).ok_or(cut)?;
         if *kind == CRC32C {
             let value = <[u8; 4]>::try_from(value);
-            let value = value.map_err(|_| HeaderFault::Malformed("the length of its checksum"))?;
+            let value = value.map_err(|_| HeaderFault::Malformed("invalid checksum length"))?;
             let at = whole.len() - more.len() - 4;
             if sum.replace((at, u32::from_be_bytes(value))).is_some() {
-                return Err(HeaderFault::Malformed("two checksums"));
+                return Err(HeaderFault::Malformed("duplicate checksum"));
             }
         }
         rest = more;

@@ -342,7 +342,7 @@ async fn addresses_of_a_family_that_the_host_lacks_are_left_out() {
     assert_eq!(machine.addresses("app").await, ["10.0.0.2"]);
     server.set("far", NO_DATA, Reply::Has(&["fd00::1"]));
     let error = machine.resolve("far").await.unwrap_err().to_string();
-    assert!(error.contains("no address of the family"), "{error}");
+    assert!(error.contains("that this host lacks"), "{error}");
     fs::write(&machine.hosts, "fd00::3 db\n10.0.0.3 db\n").unwrap();
     assert_eq!(machine.addresses("db").await, ["10.0.0.3"]);
 }

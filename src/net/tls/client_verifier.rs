@@ -30,7 +30,7 @@ pub(super) struct ClientVerifier {
 /// Rules of authorization and limits go by names: a certificate without one would slip past them
 /// all.
 #[derive(Debug, thiserror::Error)]
-#[error("it names nobody: it has no common name, DNS name or URI")]
+#[error("it has no identity (no common name, DNS name or URI)")]
 struct Nameless;
 
 impl ClientVerifier {

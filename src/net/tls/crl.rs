@@ -59,12 +59,8 @@ impl RevocationLists {
             all(FileRole::Crl, &file, "revocation list")?;
         let infos =
             lists.iter().map(CrlInfo::of).collect::<Result<Vec<_>, _>>().map_err(|error| {
-                let what = format!("a revocation list of {} is broken: {error}", file.display());
-                MaterialError::new(
-                    FileRole::Crl,
-                    what,
-                    "have its authority issue it anew, in version 2",
-                )
+                let what = format!("a revocation list in {} is malformed: {error}", file.display());
+                MaterialError::new(FileRole::Crl, what, "have the CA reissue it as a version 2 CRL")
             })?;
         let mut all: Vec<_> = lists.into_iter().zip(infos).collect();
         all.sort_by_key(|(_, info)| std::cmp::Reverse(info.from_ms));

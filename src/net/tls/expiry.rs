@@ -56,7 +56,7 @@ impl Expiring {
         let (file, name) = (self.file.display(), &self.name);
         match self.kind {
             ExpiringKind::Certificate => format!("the certificate {file}"),
-            ExpiringKind::Authority => format!("the authority `{name}` in {file}"),
+            ExpiringKind::Authority => format!("the CA certificate `{name}` in {file}"),
             ExpiringKind::RevocationList => format!("the revocation list of `{name}` in {file}"),
             ExpiringKind::OcspResponse => format!("the OCSP response {file}"),
         }
@@ -70,16 +70,16 @@ impl Expiring {
         let renewed = matches!(self.kind, ExpiringKind::Certificate | ExpiringKind::Authority);
         if until <= now_ms {
             let then = match self.kind {
-                ExpiringKind::Certificate => "is believed no more",
-                ExpiringKind::Authority => "is believed all the same until it is taken out",
+                ExpiringKind::Certificate => "is no longer trusted",
+                ExpiringKind::Authority => "is still trusted until it is removed from the file",
                 ExpiringKind::RevocationList => {
-                    "holds on: whoever was revoked since then is let in"
+                    "is still enforced, but certificates revoked since then are accepted"
                 }
-                ExpiringKind::OcspResponse => "is shown no more",
+                ExpiringKind::OcspResponse => "is no longer stapled",
             };
-            Some(format!("has expired on {}, and {then}", day(until)))
+            Some(format!("expired on {}, and {then}", day(until)))
         } else if from > now_ms {
-            Some(format!("is not good before {}", day(from)))
+            Some(format!("is not valid before {}", day(from)))
         } else if renewed && until - now_ms < SOON {
             Some(format!("expires on {}, in {} days", day(until), (until - now_ms) / DAY))
         } else {
@@ -90,12 +90,12 @@ impl Expiring {
     /// How to mend it.
     pub fn remedy(&self) -> &'static str {
         match self.kind {
-            ExpiringKind::Certificate => "have it issued anew, and write it over the old one",
+            ExpiringKind::Certificate => "renew the certificate and overwrite the file",
             ExpiringKind::Authority => {
-                "have what it has signed issued anew by another, and put that one in its place"
+                "reissue its certificates from a new CA, then replace it with the new CA certificate"
             }
             ExpiringKind::RevocationList | ExpiringKind::OcspResponse => {
-                "fetch the next one, and write it over this"
+                "fetch a current version and overwrite the file"
             }
         }
     }
@@ -125,17 +125,17 @@ mod tests {
         let soon = trouble(1_086 * DAY + 1);
         assert_eq!(soon.as_deref(), Some("expires on 1973-01-05, in 13 days"));
         let over = trouble(1_100 * DAY);
-        assert_eq!(over.as_deref(), Some("has expired on 1973-01-05, and is believed no more"));
+        assert_eq!(over.as_deref(), Some("expired on 1973-01-05, and is no longer trusted"));
         let early = trouble(999 * DAY);
-        assert_eq!(early.as_deref(), Some("is not good before 1972-09-27"));
+        assert_eq!(early.as_deref(), Some("is not valid before 1972-09-27"));
     }
 
     #[test]
     fn what_is_fetched_every_few_days_is_reported_when_it_is_over() {
         for (kind, then) in [
-            (ExpiringKind::RevocationList, "holds on"),
-            (ExpiringKind::OcspResponse, "shown no more"),
-            (ExpiringKind::Authority, "believed all the same"),
+            (ExpiringKind::RevocationList, "still enforced"),
+            (ExpiringKind::OcspResponse, "no longer stapled"),
+            (ExpiringKind::Authority, "still trusted"),
         ] {
             let fetched = kind != ExpiringKind::Authority;
             assert_eq!(dated(kind).trouble(1_100 * DAY - 1).is_none(), fetched, "{kind:?}");

@@ -8,16 +8,16 @@ use rustls::{CertificateError, Error, InvalidMessage, PeerIncompatible};
 #[derive(Debug, thiserror::Error)]
 pub enum HandshakeFault {
     /// The peer's connection failed, or ended before the handshake did.
-    #[error("the peer is gone: {0}")]
+    #[error("the peer disconnected: {0}")]
     Gone(io::Error),
     /// No version, cipher suite or the like in common.
-    #[error("nothing in common: {0}")]
+    #[error("incompatible TLS parameters: {0}")]
     Incompatible(Error),
     /// A certificate is demanded and none was shown.
-    #[error("no client certificate was shown")]
+    #[error("no client certificate was presented")]
     NoCertificate,
     /// The certificate is no longer good, or not yet.
-    #[error("the certificate is not valid now")]
+    #[error("the certificate has expired or is not yet valid")]
     Expired,
     /// The certificate is on a revocation list.
     #[error("the certificate is revoked")]
@@ -26,7 +26,7 @@ pub enum HandshakeFault {
     #[error("the certificate is not trusted: {}", describe(.0))]
     Untrusted(Error),
     /// The peer broke the handshake off: it does not trust ours, for example.
-    #[error("the peer refused: {0}")]
+    #[error("the peer rejected the handshake: {0}")]
     Refused(Error),
     /// What the peer sent is not as TLS demands it.
     #[error("{}", describe(.0))]
@@ -74,23 +74,23 @@ fn describe(error: &Error) -> String {
     use CertificateError as Bad;
     let words = match error {
         Error::InvalidCertRevocationList(error) => {
-            return format!("the revocation list of its issuer is of no use: {error:?}");
+            return format!("its issuer's revocation list is invalid: {error:?}");
         }
-        Error::InvalidCertificate(Bad::UnknownIssuer) => "nobody who is trusted has signed it",
+        Error::InvalidCertificate(Bad::UnknownIssuer) => "it is not signed by a trusted CA",
         Error::InvalidCertificate(Bad::UnknownRevocationStatus) => {
-            "there is no revocation list of its issuer"
+            "there is no revocation list for its issuer"
         }
-        Error::InvalidCertificate(Bad::BadSignature) => "its signature is broken",
+        Error::InvalidCertificate(Bad::BadSignature) => "its signature is invalid",
         Error::InvalidCertificate(Bad::BadEncoding) => "it is malformed",
         Error::InvalidCertificate(Bad::InvalidPurpose | Bad::InvalidPurposeContext { .. }) => {
-            "it is for another use (extended key usage)"
+            "its extended key usage does not allow this purpose"
         }
         Error::InvalidCertificate(Bad::ApplicationVerificationFailure) => {
-            "it is not the pinned one"
+            "it does not match the pinned certificate"
         }
         Error::InvalidCertificate(Bad::Other(error)) => return error.to_string(),
         // Its first byte is none that a record begins with.
-        Error::InvalidMessage(InvalidMessage::InvalidContentType) => "the peer speaks no TLS",
+        Error::InvalidMessage(InvalidMessage::InvalidContentType) => "the peer does not use TLS",
         Error::InvalidCertificate(error) => return error.to_string(),
         error => return error.to_string(),
     };

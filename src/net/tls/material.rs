@@ -121,8 +121,8 @@ impl Certificate {
             Err(_) => (found, None),
         };
         let facts = CertInfo::of(&chain[0]).map_err(|error| {
-            let what = format!("the first certificate of {} is broken: {error}", path.display());
-            MaterialError::new(FileRole::Cert, what, "have it issued anew")
+            let what = format!("the first certificate in {} is malformed: {error}", path.display());
+            MaterialError::new(FileRole::Cert, what, "reissue the certificate")
         })?;
         let key = key.unwrap_or(keys?.swap_remove(0));
         let certified = CertifiedKey::from_der(chain, key.clone_key(), provider())
@@ -188,13 +188,15 @@ impl Stapled {
         let bytes = read(FileRole::Ocsp, path)?;
         let shown = path.display();
         let status = staple::status_of(&bytes, &facts.serial).map_err(|fault| {
-            let remedy = "fetch one for this certificate in DER: `openssl ocsp -respout FILE …`";
+            let remedy =
+                "fetch a DER response for this certificate with `openssl ocsp -respout FILE …`";
             MaterialError::new(FileRole::Ocsp, format!("{shown} {fault}"), remedy)
         })?;
         if status.verdict != OcspVerdict::Good {
             let verdict = format!("{:?}", status.verdict).to_lowercase();
-            let what = format!("{shown} says that the certificate is {verdict}");
-            let remedy = "clients would refuse it: have a new certificate issued, or fetch again";
+            let what = format!("{shown} reports the certificate status as {verdict}");
+            let remedy =
+                "clients would reject it, so reissue the certificate or fetch a new response";
             return Err(MaterialError::new(FileRole::Ocsp, what, remedy));
         }
         let certified = CertifiedKey { ocsp: Some(bytes), ..certified.clone() };
@@ -207,18 +209,18 @@ fn mismatch_error(files: &CertificateFiles, error: &Error) -> MaterialError {
     match error {
         Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => MaterialError::new(
             FileRole::Key,
-            format!("{key} is not the key of {cert}"),
-            "name the key that the certificate was made for; `openssl x509 -noout -pubkey` and \
-             `openssl pkey -pubout` must say the same",
+            format!("the private key {key} does not match the certificate {cert}"),
+            "specify the key that the certificate was issued for; `openssl x509 -noout -pubkey` and \
+             `openssl pkey -pubout` must print the same public key",
         ),
         Error::InvalidCertificate(error) => MaterialError::new(
             FileRole::Cert,
-            format!("the first certificate of {cert} cannot be used: {error}"),
-            "have it issued anew, in version 3 of X.509",
+            format!("the first certificate in {cert} cannot be used: {error}"),
+            "reissue it as an X.509 v3 certificate",
         ),
         _ => MaterialError::new(
             FileRole::Key,
-            format!("{key} holds a key that is broken or of no kind that is spoken"),
+            format!("{key} contains a malformed or unsupported private key"),
             "use RSA of 2048 bits or more, ECDSA P-256, P-384 or P-521, or Ed25519",
         ),
     }
@@ -247,12 +249,12 @@ pub(super) fn read(which: FileRole, path: &Path) -> Result<Vec<u8>, MaterialErro
         Err(error) => Err(MaterialError::new(
             which,
             format!("{shown} cannot be read: {error}"),
-            "write the path of a readable file",
+            "specify the path of a readable file",
         )),
         Ok(_) if bytes.len() as u64 > LARGEST => Err(MaterialError::new(
             which,
             format!("{shown} is larger than 4 MiB"),
-            "write a smaller file",
+            "specify a smaller file",
         )),
         Ok(_) => Ok(bytes),
     }
@@ -267,7 +269,7 @@ pub(super) fn all<T: From<Vec<u8>>>(
     let found = items(which, path, &read(which, path)?)?;
     if found.is_empty() {
         let what = format!("{} contains no {kind}", path.display());
-        let remedy = "write the path of a PEM file (text with BEGIN and END lines)";
+        let remedy = "specify the path of a PEM file (text with BEGIN and END lines)";
         return Err(MaterialError::new(which, what, remedy));
     }
     Ok(found.into_iter().map(T::from).collect())
@@ -317,15 +319,16 @@ fn read_keys(path: &Path) -> Result<Vec<PrivateKeyDer<'static>>, MaterialError> 
     let bytes = read(FileRole::Key, path)?;
     let shown = path.display();
     if bytes.windows(9).any(|text| text == b"ENCRYPTED") {
-        let what = format!("the key {shown} is encrypted, and nobody could type its password here");
-        let remedy = "decrypt it: `openssl pkey -in KEY -out NEW`, readable by tidegate alone";
+        let what = format!("the key {shown} is encrypted, and passphrases are not supported");
+        let remedy =
+            "decrypt it with `openssl pkey -in KEY -out NEW`, and let only tidegate read it";
         return Err(MaterialError::new(FileRole::Key, what, remedy));
     }
     let found = items(FileRole::Key, path, &bytes)?;
     let keys: Vec<_> = found.into_iter().filter_map(|der| der.try_into().ok()).collect();
     if keys.is_empty() {
         let what = format!("{shown} contains no key");
-        let remedy = "write the path of a PEM file with a PKCS#8, PKCS#1 or SEC1 key";
+        let remedy = "specify the path of a PEM file with a PKCS#8, PKCS#1 or SEC1 key";
         return Err(MaterialError::new(FileRole::Key, what, remedy));
     }
     Ok(keys)

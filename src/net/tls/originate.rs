@@ -160,8 +160,9 @@ impl Setup {
         };
         config.resumption = resumption;
         let name = match &plan.server_name {
-            Some(name) => ServerName::try_from(name.clone())
-                .map_err(|error| Error::General(format!("`{name}`: {error}")))?,
+            Some(name) => ServerName::try_from(name.clone()).map_err(|error| {
+                Error::General(format!("invalid server name `{name}`: {error}"))
+            })?,
             None => server_name(&backend.host)?,
         };
         Ok(Setup { config: Arc::new(config), name, renamed: plan.server_name.is_some() })
@@ -178,7 +179,7 @@ fn server_name(host: &Host) -> Result<ServerName<'static>, Error> {
     match host {
         Host::Ip(ip) => Ok(ServerName::IpAddress(IpAddr::from(*ip))),
         Host::Name(name) => ServerName::try_from(name.to_string())
-            .map_err(|error| Error::General(format!("`{name}`: {error}"))),
+            .map_err(|error| Error::General(format!("invalid server name `{name}`: {error}"))),
     }
 }
 
@@ -211,7 +212,7 @@ fn system_roots() -> Arc<RootCertStore> {
     let roots = ROOTS.get_or_init(|| {
         let found = rustls_native_certs::load_native_certs();
         for error in &found.errors {
-            tracing::warn!(%error, "some of the system's certificate authorities cannot be read");
+            tracing::warn!(%error, "cannot read some system CA certificates");
         }
         let mut store = RootCertStore::empty();
         store.add_parsable_certificates(found.certs);
@@ -231,7 +232,7 @@ struct RootsVerifier {
 /// Why a certificate is refused that is named as its own authority.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "it is named as its own authority and does not pass as one ({0}); name it by `pinned_cert` \
+    "it is configured as its own CA but is not valid as one ({0}); use `pinned_cert` \
      instead of `ca`"
 )]
 struct OwnAuthority(CertificateError);

@@ -29,8 +29,8 @@ impl Roots {
         let certificates = all(FileRole::Ca, &file, "certificate")?;
         let infos =
             certificates.iter().map(CertInfo::of).collect::<Result<_, _>>().map_err(|error| {
-                let what = format!("a certificate of {} is broken: {error}", file.display());
-                MaterialError::new(FileRole::Ca, what, "take it out, or have it issued anew")
+                let what = format!("a certificate in {} is malformed: {error}", file.display());
+                MaterialError::new(FileRole::Ca, what, "remove or reissue that certificate")
             })?;
         Ok(Roots { file, certificates, infos })
     }

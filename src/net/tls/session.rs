@@ -317,7 +317,7 @@ impl Session {
             }
             let have = self.partial.len();
             if have >= most {
-                let error = Error::General("a message longer than any may be".to_owned());
+                let error = Error::General("TLS message exceeds the maximum size".to_owned());
                 return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, error)));
             }
             let plain = CIPHERTEXT.with_borrow_mut(|sealed| {

@@ -9,7 +9,7 @@ pub enum SetupError {
     #[error("`client_ca` or `client_crl` cannot be used: {0}")]
     Clients(String),
     /// The system has no store of authorities, or an empty one.
-    #[error("this system has no certificate authorities; name some by `ca:`")]
+    #[error("no CA certificates found in the system trust store; specify a CA file with `ca:`")]
     NoSystemRoots,
     /// Anything else.
     #[error(transparent)]

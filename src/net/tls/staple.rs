@@ -41,11 +41,11 @@ impl OcspStatus {
 /// Why a response cannot be shown.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum StapleFault {
-    #[error("is no OCSP response in DER: {0}")]
+    #[error("is not a DER-encoded OCSP response: {0}")]
     Malformed(#[from] Error),
-    #[error("is no successful OCSP response: its status is {0:?}")]
+    #[error("is not a successful OCSP response: its status is {0:?}")]
     Unsuccessful(Status),
-    #[error("is about another certificate, with the serial number {0}")]
+    #[error("is for a different certificate, with serial number {0}")]
     Another(String),
 }
 
@@ -191,14 +191,14 @@ mod tests {
     fn what_is_no_answer_about_the_certificate_is_told_apart() {
         let fault = |bytes: &[u8]| status_of(bytes, "0a01").unwrap_err().to_string();
         let another = fault(&response(&[0x0b], GOOD, None));
-        assert_eq!(another, "is about another certificate, with the serial number 0b");
+        assert_eq!(another, "is for a different certificate, with serial number 0b");
         let later = fault(&[0x30, 3, 0x0a, 1, 3]);
-        assert_eq!(later, "is no successful OCSP response: its status is TryLater");
+        assert_eq!(later, "is not a successful OCSP response: its status is TryLater");
         let whole = response(&[0x0a, 1], GOOD, None);
         for cut in 0..whole.len() {
             let fault = fault(&whole[..cut]);
-            assert!(fault.starts_with("is no OCSP response in DER: "), "{cut}: {fault}");
+            assert!(fault.starts_with("is not a DER-encoded OCSP response: "), "{cut}: {fault}");
         }
-        assert!(fault(&[0x30, 3, 0x0a, 1, 0]).starts_with("is no OCSP response in DER"));
+        assert!(fault(&[0x30, 3, 0x0a, 1, 0]).starts_with("is not a DER-encoded OCSP response"));
     }
 }

@@ -100,7 +100,7 @@ pub(super) fn advance<M: UnbufferedConnection>(
             Ok(ConnectionState::BlockedHandshake) => Some(Stage::Handshaking),
             Ok(ConnectionState::Closed) => Some(Stage::Closed),
             // Early data is not switched on, and there is no other state.
-            Ok(_) => return Err(Error::General("an unknown state".to_owned())),
+            Ok(_) => return Err(Error::General("unexpected TLS connection state".to_owned())),
             Err(error) => {
                 take_alert(conn, unsent);
                 return Err(error);
@@ -147,7 +147,7 @@ fn encode<D>(mut data: EncodeTlsData<'_, D>, unsent: &mut Vec<u8>) -> Result<(),
     if let Err(EncodeError::InsufficientSize(size)) = data.encode(&mut []) {
         unsent.resize(at + size.required_size, 0);
         data.encode(&mut unsent[at..])
-            .map_err(|error| Error::General(format!("cannot encode: {error}")))?;
+            .map_err(|error| Error::General(format!("cannot encode TLS record: {error}")))?;
     }
     Ok(())
 }

@@ -252,7 +252,7 @@ async fn over_mutual_tls_the_clients_name_is_printed_and_a_client_without_one_is
     let stream = TcpStream::connect(address).await.unwrap();
     // In TLS 1.3 a client learns only later that it is refused.
     let _stream = client(None).connect_plainly(stream).await;
-    assert_eq!(next(&mut lines).await, "127.0.0.1 not served: no client certificate was shown");
+    assert_eq!(next(&mut lines).await, "127.0.0.1 not served: no client certificate was presented");
 }
 
 #[tokio::test]

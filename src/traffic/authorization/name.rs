@@ -7,13 +7,13 @@
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NameFault {
     /// Spaces, quotes or what cannot be seen are around it, or it is nothing else.
-    #[error("{0:?} is no name: spaces or quotes are around it")]
+    #[error("{0:?} is not a valid name: it is empty or surrounded by whitespace or quotes")]
     Wrapped(String),
     /// A subject or an alternative name with its kind, as tools print them.
-    #[error("{0:?} is no name, but how tools print one")]
+    #[error("{0:?} is not a valid name: it includes a field label such as `CN=` or `DNS:`")]
     Printed(String),
     /// A regular expression, or a variable.
-    #[error("{0:?} is no name: `{1}` stands for nothing else here")]
+    #[error("{0:?} is not a valid name: `{1}` is regex or template syntax, which is not supported")]
     Sign(String, &'static str),
 }
 
@@ -21,11 +21,11 @@ impl NameFault {
     /// What to write instead, in the imperative.
     pub fn remedy(&self) -> &'static str {
         match self {
-            NameFault::Wrapped(_) => "write the name alone",
+            NameFault::Wrapped(_) => "write the name without surrounding whitespace or quotes",
             NameFault::Printed(_) => {
                 "write the common name without `CN=`, or a DNS name or URI of the certificate"
             }
-            NameFault::Sign(..) => "write the name, and `*` for any characters",
+            NameFault::Sign(..) => "write the literal name, with `*` to match any characters",
         }
     }
 }

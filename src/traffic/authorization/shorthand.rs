@@ -8,13 +8,13 @@ use crate::base::{Endpoint, EndpointError};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ShorthandError {
     /// No action in it.
-    #[error("`{0}` says neither `-allow-` nor `-deny-`")]
+    #[error("`{0}` contains neither `-allow-` nor `-deny-`")]
     NoAction(String),
     /// Nothing before the action, or what no client is called.
-    #[error("`{0}` names nobody before its action")]
+    #[error("`{0}` has no valid identity before its action")]
     NoIdentity(String),
     /// No backend behind the action.
-    #[error("`{text}` names no backend behind its action: {why}")]
+    #[error("`{text}` has no valid backend after its action: {why}")]
     NoBackend {
         /// The rule.
         text: String,
@@ -42,15 +42,13 @@ impl ShorthandError {
         match self {
             ShorthandError::NoAction(_) | ShorthandError::NoIdentity(_) => {
                 "write IDENTITY-allow-BACKEND or IDENTITY-deny-BACKEND, for example \
-                 client.a-deny-127.0.0.1:8000; `*` stands for any characters of an identity"
+                 client.a-deny-127.0.0.1:8000; `*` matches any characters in an identity"
             }
             ShorthandError::NoBackend { .. } | ShorthandError::NoPort(_) => {
-                "write the backend as it stands in the rule, for example 127.0.0.1:8000 or \
+                "write the backend as it appears in the rule, for example 127.0.0.1:8000 or \
                  app.internal:8082; for all backends write { identity, action } without a backend"
             }
-            ShorthandError::Ambiguous { .. } => {
-                "write it as { identity, action, backend }, where each has its own place"
-            }
+            ShorthandError::Ambiguous { .. } => "use the long form: { identity, action, backend }",
         }
     }
 }

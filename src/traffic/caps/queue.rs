@@ -52,7 +52,7 @@ struct Waiter {
 
 /// A place in the queue, which is left on drop.
 #[derive(Debug)]
-#[must_use = "the place is left when this is dropped"]
+#[must_use = "dropping this leaves the queue"]
 pub struct CapQueueEntry {
     queue: Arc<CapQueue>,
     id: u64,

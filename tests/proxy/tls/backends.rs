@@ -199,7 +199,7 @@ async fn who_names_a_backends_own_certificate_as_its_authority_is_told_to_pin_it
     let expired = authority.pair_of(&[NAME], |params| {
         params.not_after = rcgen::date_time_ymd(2024, 1, 1);
     });
-    for (pair, words) in [(as_authority, "`pinned_cert`"), (expired, "not valid now")] {
+    for (pair, words) in [(as_authority, "`pinned_cert`"), (expired, "has expired or is")] {
         let backend = greeting(&authority, &pair).await;
         let plan = originate(Trust::Roots(pair.roots()), NAME);
         let originator = Originator::new(&plan, &Endpoint::from(backend.address));

@@ -80,7 +80,7 @@ fn next_block<'a>(text: &mut &'a [u8]) -> Result<Option<Block<'a>>, PemFault> {
     let rest = &text[begin + BEGIN.len()..];
     let label = find(rest, DASHES).and_then(|end| std::str::from_utf8(&rest[..end]).ok());
     let label = label.filter(|label| !label.contains(['\r', '\n']));
-    let Some(label) = label else { return Err(torn("a BEGIN line is broken")) };
+    let Some(label) = label else { return Err(torn("a BEGIN line is malformed")) };
     let rest = &rest[label.len() + DASHES.len()..];
     let end = [END, label.as_bytes(), DASHES].concat();
     let body = find(rest, &end).map(|end| &rest[..end]);
@@ -119,22 +119,25 @@ fn counts(label: &str, which: FileRole) -> Result<bool, PemFault> {
         "CERTIFICATE" | "X509 CERTIFICATE" | "TRUSTED CERTIFICATE" => Ok(certificates),
         "PRIVATE KEY" | "RSA PRIVATE KEY" | "EC PRIVATE KEY" => Ok(which == FileRole::Key),
         "X509 CRL" if which == FileRole::Ca => Err(PemFault {
-            what: "holds a revocation list, which nobody would look at".to_owned(),
-            remedy: "move it to a file of its own, and name that as the revocation lists",
+            what: "contains a revocation list, which would be ignored in a CA file".to_owned(),
+            remedy: "move it to a separate file, and specify that file as the CRL",
         }),
         "X509 CRL" => Ok(which == FileRole::Crl),
         other if other.ends_with("KEY") || other.ends_with("PARAMETERS") => Ok(false),
         other if other.ends_with("CERTIFICATE REQUEST") => Ok(false),
         other => Err(PemFault {
-            what: format!("holds a block `{other}`, which is not understood"),
-            remedy: "take it out, or write the certificates in it as PEM: \
-                     `openssl pkcs7 -print_certs` does for PKCS7",
+            what: format!("contains an unsupported PEM block `{other}`"),
+            remedy: "remove the block, or extract its certificates; for PKCS#7, use \
+                     `openssl pkcs7 -print_certs`",
         }),
     }
 }
 
 fn torn(why: &str) -> PemFault {
-    PemFault { what: format!("is no sound PEM file: {why}"), remedy: "copy it again, whole" }
+    PemFault {
+        what: format!("is not a valid PEM file: {why}"),
+        remedy: "copy the complete file again",
+    }
 }
 
 fn find(text: &[u8], wanted: &[u8]) -> Option<usize> {
@@ -199,7 +202,7 @@ mod tests {
             (format!("{}{TWO}", ONE.replace("-----END CERTIFICATE-----", "")), "no END"),
             (ONE.replace("-----BEGIN", "----BEGIN"), "no BEGIN"),
             (format!("{TWO}{}", ONE.replace("-----BEGIN", "BEGIN")), "no BEGIN"),
-            (ONE.replace("CERTIFICATE-----\nM", "CERTIFICATE--\nM"), "BEGIN line is broken"),
+            (ONE.replace("CERTIFICATE-----\nM", "CERTIFICATE--\nM"), "BEGIN line is malformed"),
             (ONE.replace("MAMC", "M*MC"), "base64"),
             (ONE.replace("CERTIFICATE", "PKCS7"), "`PKCS7`"),
             (format!("{ONE}\n{list}"), "revocation list"),
