@@ -117,8 +117,11 @@ fn rule_tls(
 ) -> Result<Option<Arc<RuleTls>>, BuildError> {
     let Some(tls) = &plan.tls else { return Ok(None) };
     let old = previous.rule(&plan.name);
-    let same =
-        |old: &&Arc<Rule>| old.plan.tls == plan.tls && old.plan.authorization == plan.authorization;
+    // Certificates are replaced in the running terminator by `install_certificates`.
+    let same = |old: &&Arc<Rule>| {
+        old.plan.tls.as_ref().is_some_and(|old| old.eq_ignoring_certificates(tls))
+            && old.plan.authorization == plan.authorization
+    };
     if let Some(old) = old.filter(same) {
         return Ok(old.tls.clone());
     }
@@ -126,6 +129,18 @@ fn rule_tls(
     let made = RuleTls::new(tls, tickets);
     let made = made.map_err(|error| BuildError::Tls { rule: plan.name.clone(), error })?;
     Ok(Some(Arc::new(made)))
+}
+
+/// Puts each rule's certificates into its terminator. A terminator may be shared with the running
+/// snapshot, so call this only when `next` is about to be published.
+pub(super) fn install_certificates(next: &Snapshot) {
+    for rule in &next.rules {
+        if let Some(TlsPlan { mode: TlsMode::Terminate(plan), .. }) = &rule.plan.tls
+            && let Some(terminator) = rule.tls.as_ref().and_then(|tls| tls.terminator.as_ref())
+        {
+            terminator.replace_certificates(&plan.certificates);
+        }
+    }
 }
 
 /// All that decides whether a session may be resumed: tickets are valid only in the context they
@@ -369,6 +384,38 @@ mod tests {
             plan.rules[0].authorization = Some(rules.clone());
             assert_eq!(kept(&snapshot(&plan, &first, &deps).unwrap()), !replaced);
         }
+    }
+
+    #[tokio::test]
+    async fn renewal_keeps_the_terminator_and_takes_effect_when_installed() {
+        use crate::net::tls::testing::{presented_certificate, write_self_signed};
+
+        let (deps, dir) = (rule_deps(), tempfile::tempdir().unwrap());
+        let issue = |min_version: &str| {
+            let der = write_self_signed(dir.path(), &["a.test"]);
+            let text = format!(
+                "rules:
+  - listen: \"127.0.0.1:8001\"
+    backends: [\"127.0.0.1:8002\"]
+    tls: {{ cert: cert.pem, key: key.pem, min_version: \"{min_version}\" }}
+"
+            );
+            (config::parse(&text, "lb.yaml", dir.path()).unwrap().plan, der)
+        };
+        let tls = |snapshot: &Snapshot| snapshot.rules[0].tls.clone().unwrap();
+        let ((plan, old), (renewed, new)) = (issue("1.2"), issue("1.2"));
+        let first = snapshot(&plan, &Snapshot::empty(), &deps).unwrap();
+        let next = snapshot(&renewed, &first, &deps).unwrap();
+        let running = tls(&first);
+        assert!(Arc::ptr_eq(&running, &tls(&next)));
+
+        let terminator = running.terminator.as_ref().unwrap();
+        assert_eq!(presented_certificate(terminator, "a.test").await, old);
+        install_certificates(&next);
+        assert_eq!(presented_certificate(terminator, "a.test").await, new);
+
+        let stricter = snapshot(&issue("1.3").0, &next, &deps).unwrap();
+        assert!(!Arc::ptr_eq(&running, &tls(&stricter)));
     }
 
     #[tokio::test]

@@ -140,6 +140,7 @@ impl Node {
         self.rule_deps.limiters.replace(build::limiters(&next));
         let plan = self.plan();
         self.drain_pools(&plan, &next);
+        build::install_certificates(&next);
         let next = Arc::new(next);
         self.snapshot.publish_shared(Arc::clone(&next));
         build::close_replaced(&next, previous);

@@ -26,15 +26,17 @@ pub(super) async fn begins_with_tls(stream: &TcpStream, patience: Duration) -> O
 pub(super) struct Terminators(Mutex<Option<(Arc<Certificate>, Arc<Terminator>)>>);
 
 impl Terminators {
-    /// The one that shows `certificate`: another one when it was renewed.
+    /// Returns the terminator, after putting `certificate` into its store if it was renewed.
     pub(super) fn of(&self, certificate: Arc<Certificate>) -> Result<Arc<Terminator>, SetupError> {
         let mut last = self.0.lock();
-        if let Some((shown, terminator)) = &*last
-            && Arc::ptr_eq(shown, &certificate)
-        {
+        let served = ServedPlan { server_name: None, certificate: Arc::clone(&certificate) };
+        if let Some((shown, terminator)) = &mut *last {
+            if !Arc::ptr_eq(shown, &certificate) {
+                terminator.replace_certificates(&[served]);
+                *shown = certificate;
+            }
             return Ok(Arc::clone(terminator));
         }
-        let served = ServedPlan { server_name: None, certificate: Arc::clone(&certificate) };
         let plan = TerminatePlan {
             certificates: vec![served],
             clients: None,

@@ -2,6 +2,7 @@
 //! `expiry`), and the sessions themselves.
 
 mod cert_info;
+mod cert_store;
 mod client_verifier;
 mod crl;
 mod expiry;
@@ -21,6 +22,8 @@ mod session_cache;
 mod setup_error;
 mod staple;
 mod terminate;
+#[cfg(test)]
+pub(crate) mod testing;
 mod tickets;
 mod unbuffered;
 

@@ -19,6 +19,22 @@ pub struct TlsPlan {
     pub routes: Vec<TlsRoute>,
 }
 
+#[cfg(feature = "node")]
+impl TlsPlan {
+    /// Whether the plans are equal apart from their server certificates, which a running terminator
+    /// can replace.
+    pub(crate) fn eq_ignoring_certificates(&self, other: &TlsPlan) -> bool {
+        let without_certificates = |plan: &TlsPlan| {
+            let mut plan = plan.clone();
+            if let TlsMode::Terminate(terminate) = &mut plan.mode {
+                terminate.certificates.clear();
+            }
+            plan
+        };
+        without_certificates(self) == without_certificates(other)
+    }
+}
+
 /// Where TLS ends.
 #[derive(Clone, Debug, PartialEq)]
 pub enum TlsMode {

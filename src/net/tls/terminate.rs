@@ -1,23 +1,18 @@
 //! TLS termination: the server's side, towards clients.
 
-use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use rustls::pki_types::UnixTime;
 use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{
-    ClientHello, NoServerSessionStorage, ProducesTickets, ResolvesServerCert,
-    UnbufferedServerConnection,
-};
-use rustls::sign::CertifiedKey;
+use rustls::server::{NoServerSessionStorage, ProducesTickets, UnbufferedServerConnection};
 use rustls::{CommonState, Error, HandshakeKind, ServerConfig, SupportedProtocolVersion, version};
 use tokio::net::TcpStream;
 
+use super::cert_store::CertificateStore;
 use super::client_verifier::{self, ClientVerifier};
 use super::fault::HandshakeFault;
-use super::material::Certificate;
 use super::plan::{ServedPlan, TerminatePlan, TlsVersion};
 use super::provider;
 use super::session::Session;
@@ -29,6 +24,7 @@ pub struct Terminator {
     config: Arc<ServerConfig>,
     /// The same, but every session begins anew.
     anew: Arc<ServerConfig>,
+    certificates: Arc<CertificateStore>,
     client_verifier: Option<Arc<ClientVerifier>>,
     min_version: TlsVersion,
 }
@@ -52,20 +48,29 @@ impl Terminator {
             }
             None => builder.with_no_client_auth(),
         };
-        let served = CertResolver::new(&plan.certificates);
-        let mut config = builder.with_cert_resolver(Arc::new(served));
+        let certificates = Arc::new(CertificateStore::default());
+        let mut config = builder.with_cert_resolver(Arc::clone(&certificates) as _);
         config.alpn_protocols = plan.alpn.clone();
         config.ticketer = tickets;
         // No sessions are stored here: one goes on wherever its ticket can be opened.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         let mut anew = config.clone();
         anew.ticketer = Arc::new(SealingTicketer(Arc::clone(&config.ticketer)));
-        Ok(Terminator {
+        let terminator = Terminator {
             config: Arc::new(config),
             anew: Arc::new(anew),
+            certificates,
             client_verifier: clients,
             min_version: plan.min_version,
-        })
+        };
+        terminator.replace_certificates(&plan.certificates);
+        Ok(terminator)
+    }
+
+    /// Replaces the certificates that new handshakes present. Established connections and session
+    /// tickets are not affected.
+    pub(crate) fn replace_certificates(&self, certificates: &[ServedPlan]) {
+        self.certificates.replace(certificates);
     }
 
     /// Goes through the handshake with the client behind `stream`, which has sent `first` already,
@@ -195,67 +200,5 @@ fn versions(least: TlsVersion) -> &'static [&'static SupportedProtocolVersion] {
     match least {
         TlsVersion::Tls12 => BOTH,
         TlsVersion::Tls13 => &BOTH[..1],
-    }
-}
-
-/// Certificates by the name that clients ask for.
-#[derive(Debug, Default)]
-struct CertResolver {
-    exact: HashMap<String, Vec<Arc<Certificate>>>,
-    /// By what follows the `*`, the dot included.
-    wild: HashMap<String, Vec<Arc<Certificate>>>,
-    /// For clients that ask for none of these names.
-    others: Vec<Arc<Certificate>>,
-}
-
-impl CertResolver {
-    fn new(plans: &[ServedPlan]) -> CertResolver {
-        let mut served = CertResolver::default();
-        // Beside the first, those for the same names with another kind of key.
-        let first = plans.first().map(names);
-        let others = plans.iter().filter(|plan| Some(names(plan)) == first);
-        served.others.extend(others.map(|plan| Arc::clone(&plan.certificate)));
-        // A name that is configured goes before one that a certificate happens to hold.
-        let (meant, held): (Vec<_>, Vec<_>) =
-            plans.iter().partition(|plan| plan.server_name.is_some());
-        for plan in meant.into_iter().chain(held) {
-            for name in names(plan) {
-                match name.strip_prefix('*') {
-                    Some(rest) => served.wild.entry(rest.to_owned()),
-                    None => served.exact.entry(name),
-                }
-                .or_default()
-                .push(Arc::clone(&plan.certificate));
-            }
-        }
-        served
-    }
-
-    /// In order of preference.
-    fn of(&self, name: Option<&str>) -> &[Arc<Certificate>] {
-        let Some(name) = name else { return &self.others };
-        let name = name.to_ascii_lowercase();
-        let wild = || name.find('.').and_then(|dot| self.wild.get(&name[dot..]));
-        self.exact.get(&name).or_else(wild).unwrap_or(&self.others)
-    }
-}
-
-/// The names that a certificate is shown for: as configured, else as it has them.
-fn names(plan: &ServedPlan) -> Vec<String> {
-    let identity = &plan.certificate.facts.identity;
-    let own = || match &identity.dns[..] {
-        [] => identity.common_name.iter().map(|name| name.to_ascii_lowercase()).collect(),
-        names => names.iter().map(|name| name.to_ascii_lowercase()).collect(),
-    };
-    plan.server_name.clone().map_or_else(own, |name| vec![name])
-}
-
-impl ResolvesServerCert for CertResolver {
-    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let schemes = hello.signature_schemes();
-        let candidates = self.of(hello.server_name());
-        let fits = |one: &&Arc<Certificate>| one.certified().key.choose_scheme(schemes).is_some();
-        let one = candidates.iter().find(fits).or_else(|| candidates.first())?;
-        Some(Arc::clone(one.certified_at(time::unix_ms())))
     }
 }
