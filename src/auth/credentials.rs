@@ -1,4 +1,4 @@
-//! A name and a password as a client sends them (RFC 7617).
+//! Parsing of HTTP Basic credentials (RFC 7617).
 
 use std::fmt;
 use std::str;
@@ -6,44 +6,44 @@ use std::str;
 use base64ct::{Base64Unpadded, Encoding as _};
 use zeroize::Zeroizing;
 
-/// More than any password has. Some hashes take time by the square of the length.
-const LONGEST: usize = 1024;
+/// Maximum length of `user:password`. The cost of some hashes is quadratic in the password length.
+const MAX_LEN: usize = 1024;
 
-/// What follows `Basic` in an `Authorization` field.
+/// The decoded credentials from an `Authorization: Basic` header.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credentials {
     bytes: Zeroizing<Vec<u8>>,
-    /// Where the name ends; it is UTF-8.
+    /// The offset of the colon. The username before it is valid UTF-8.
     colon: usize,
 }
 
 impl Credentials {
-    /// Reads the value of an `Authorization` field. `None`: it is of another scheme, or malformed.
-    /// The name has no colon, neither part a control character (RFC 7617, section 2).
+    /// Parses an `Authorization` header value. Returns `None` if it is malformed or uses another
+    /// scheme. Control characters are not allowed (RFC 7617, section 2).
     pub fn parse(value: &[u8]) -> Option<Self> {
         let (scheme, rest) = str::from_utf8(value).ok()?.split_once(' ')?;
-        if !scheme.eq_ignore_ascii_case("basic") || rest.len() > 2 * LONGEST {
+        if !scheme.eq_ignore_ascii_case("basic") || rest.len() > 2 * MAX_LEN {
             return None;
         }
-        // Some clients leave the padding out.
+        // Some clients omit the padding.
         let text = rest.trim().trim_end_matches('=');
         let bytes = Zeroizing::new(Base64Unpadded::decode_vec(text).ok()?);
         let colon = bytes.iter().position(|byte| *byte == b':')?;
-        let fine = bytes.len() <= LONGEST && !bytes.iter().any(u8::is_ascii_control);
-        (fine && str::from_utf8(&bytes[..colon]).is_ok()).then_some(Self { bytes, colon })
+        let is_valid = bytes.len() <= MAX_LEN && !bytes.iter().any(u8::is_ascii_control);
+        (is_valid && str::from_utf8(&bytes[..colon]).is_ok()).then_some(Self { bytes, colon })
     }
 
-    /// The name.
+    /// Returns the username.
     pub fn user(&self) -> &str {
         str::from_utf8(&self.bytes[..self.colon]).unwrap_or_default()
     }
 
-    /// The password, in the encoding of the client.
+    /// Returns the password in the client's encoding.
     pub fn password(&self) -> &[u8] {
         &self.bytes[self.colon + 1..]
     }
 
-    /// Both, as they were sent.
+    /// Returns `user:password` as the client sent it.
     pub(super) fn as_bytes(&self) -> &[u8] {
         &self.bytes
     }
@@ -69,20 +69,24 @@ mod tests {
     }
 
     #[test]
-    fn name_and_password_are_parted_by_the_first_colon() {
-        let known = |user: &str, password: &[u8]| Some((user.to_owned(), password.to_vec()));
-        // The examples of the RFC.
-        assert_eq!(read("Basic QWxhZGRpbjpvcGVuIHNlc2FtZQ=="), known("Aladdin", b"open sesame"));
-        assert_eq!(read("Basic dGVzdDoxMjPCow=="), known("test", "123£".as_bytes()));
-        assert_eq!(read("bAsIc  dGVzdDoxMjPCow"), known("test", "123£".as_bytes()));
-        assert_eq!(read(&basic(b"a:b:c")), known("a", b"b:c"));
-        assert_eq!(read(&basic(b":")), known("", b""));
-        assert_eq!(read(&basic(b"a:\xe4")), known("a", b"\xe4"), "Latin-1, as old clients send it");
+    fn first_colon_separates_user_and_password() {
+        let expected = |user: &str, password: &[u8]| Some((user.to_owned(), password.to_vec()));
+        // Examples from RFC 7617.
+        assert_eq!(read("Basic QWxhZGRpbjpvcGVuIHNlc2FtZQ=="), expected("Aladdin", b"open sesame"));
+        assert_eq!(read("Basic dGVzdDoxMjPCow=="), expected("test", "123£".as_bytes()));
+        assert_eq!(read("bAsIc  dGVzdDoxMjPCow"), expected("test", "123£".as_bytes()));
+        assert_eq!(read(&basic(b"a:b:c")), expected("a", b"b:c"));
+        assert_eq!(read(&basic(b":")), expected("", b""));
+        assert_eq!(
+            read(&basic(b"a:\xe4")),
+            expected("a", b"\xe4"),
+            "Latin-1, as old clients send it"
+        );
     }
 
     #[test]
-    fn what_is_no_name_and_password_is_none() {
-        let long = basic(format!("a:{}", "x".repeat(LONGEST)).as_bytes());
+    fn malformed_credentials_are_rejected() {
+        let long = basic(format!("a:{}", "x".repeat(MAX_LEN)).as_bytes());
         for value in [
             "",
             "Basic",
@@ -101,8 +105,8 @@ mod tests {
     }
 
     #[test]
-    fn no_dump_shows_a_password() {
-        let shown = format!("{:?}", Credentials::parse(basic(b"alice:secret").as_bytes()));
-        assert!(shown.contains("alice") && !shown.contains("secret"), "{shown}");
+    fn debug_output_omits_the_password() {
+        let printed = format!("{:?}", Credentials::parse(basic(b"alice:secret").as_bytes()));
+        assert!(printed.contains("alice") && !printed.contains("secret"), "{printed}");
     }
 }

@@ -1,7 +1,8 @@
-//! Credentials that were found good a while ago: a browser sends them with every request, and a good
-//! hash takes a tenth of a second each time.
+//! A cache of verified credentials. Browsers send credentials with every request, and verifying a
+//! strong hash takes about 100 ms.
 //!
-//! No password is kept, but a code that nobody can make or test without this process's secret.
+//! The cache stores no passwords, only HMAC tags that cannot be computed or tested without a
+//! per-process key.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -10,62 +11,64 @@ use aws_lc_rs::hmac;
 
 use super::{Credentials, PasswordHash};
 
-/// Stands for a name and a password, checked against one hash.
+/// An HMAC of a username, a password and the hash that they were verified against.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct CredentialsTag([u8; 32]);
 
-/// The secret by which tags are made, of one process.
+/// The per-process key for computing tags.
 #[derive(Debug)]
 pub struct TagKey(hmac::Key);
 
-/// Good credentials, each for a time from when it was verified, and never more than twice `most`.
+/// A cache of verified credentials. Entries expire after `ttl`, and there are at most twice
+/// `generation_size` of them.
 #[derive(Debug)]
 pub struct KnownCredentials {
-    most: usize,
-    lasting: Duration,
+    generation_size: usize,
+    ttl: Duration,
     recent: HashMap<CredentialsTag, Instant>,
-    /// What was recent before there were `most`.
+    /// The previous generation, which `recent` replaces when it is full.
     older: HashMap<CredentialsTag, Instant>,
 }
 
 impl TagKey {
-    /// Of these random bytes.
+    /// Creates a key from random bytes.
     pub fn new(secret: [u8; 32]) -> Self {
         TagKey(hmac::Key::new(hmac::HMAC_SHA256, &secret))
     }
 
-    /// What stands for `credentials` as long as the user's password is that of `hash`.
+    /// Computes the tag for `credentials`. Including `hash` invalidates the tag when the password
+    /// changes.
     pub fn tag(&self, credentials: &Credentials, hash: &PasswordHash) -> CredentialsTag {
-        let mut code = hmac::Context::with_key(&self.0);
-        // A hash has no control character, so that it is known where it ends.
-        [hash.as_bytes(), b"\n", credentials.as_bytes()].iter().for_each(|part| code.update(part));
+        let mut mac = hmac::Context::with_key(&self.0);
+        // A hash contains no control characters, so the newline is an unambiguous separator.
+        [hash.as_bytes(), b"\n", credentials.as_bytes()].iter().for_each(|part| mac.update(part));
         let mut tag = [0; 32];
-        tag.copy_from_slice(code.sign().as_ref());
+        tag.copy_from_slice(mac.sign().as_ref());
         CredentialsTag(tag)
     }
 
-    /// A number that is always the same for `user`, and that nobody can foresee.
+    /// Returns an unpredictable number that is stable for `user`.
     pub fn number(&self, user: &str) -> usize {
-        let code = hmac::sign(&self.0, user.as_bytes());
-        code.as_ref().iter().take(8).fold(0, |number, byte| number << 8 | usize::from(*byte))
+        let mac = hmac::sign(&self.0, user.as_bytes());
+        mac.as_ref().iter().take(8).fold(0, |number, byte| number << 8 | usize::from(*byte))
     }
 }
 
 impl KnownCredentials {
-    /// Knows none yet.
-    pub fn new(most: usize, lasting: Duration) -> Self {
-        KnownCredentials { most, lasting, recent: HashMap::new(), older: HashMap::new() }
+    /// Creates an empty cache.
+    pub fn new(generation_size: usize, ttl: Duration) -> Self {
+        KnownCredentials { generation_size, ttl, recent: HashMap::new(), older: HashMap::new() }
     }
 
-    /// Whether these were found good, not too long ago.
+    /// Whether the credentials were verified and the entry has not expired.
     pub fn contains(&self, tag: &CredentialsTag, now: Instant) -> bool {
         let at = self.recent.get(tag).or_else(|| self.older.get(tag));
-        at.is_some_and(|at| now.saturating_duration_since(*at) < self.lasting)
+        at.is_some_and(|at| now.saturating_duration_since(*at) < self.ttl)
     }
 
-    /// These were found good.
+    /// Records a successful verification.
     pub fn insert(&mut self, tag: CredentialsTag, now: Instant) {
-        if self.recent.len() >= self.most {
+        if self.recent.len() >= self.generation_size {
             self.older = std::mem::take(&mut self.recent);
         }
         self.recent.insert(tag, now);
@@ -91,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn good_credentials_are_known_for_a_time_and_no_others_are() {
+    fn only_verified_credentials_are_cached_until_they_expire() {
         let mut known = KnownCredentials::new(10, Duration::from_secs(60));
         let (key, now) = (TagKey::new([1; 32]), Instant::now());
         let tag = key.tag(&credentials("alice:secret"), &hash(OLD));
@@ -107,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_go_when_there_are_too_many() {
+    fn oldest_entries_are_evicted_when_full() {
         let mut known = KnownCredentials::new(10, Duration::from_secs(60));
         let (key, now) = (TagKey::new([1; 32]), Instant::now());
         let tags: Vec<_> =

@@ -1,12 +1,13 @@
-//! The hash that `htpasswd` writes unless it is told otherwise (`$apr1$`), and `openssl passwd -1`
-//! (`$1$`): a thousand rounds of MD5, by Poul-Henning Kamp.
+//! Poul-Henning Kamp's MD5-crypt, which applies 1,000 rounds of MD5. It is the default of
+//! `htpasswd` (`$apr1$`) and is also produced by `openssl passwd -1` (`$1$`).
 
 use md5::{Digest as _, Md5};
 
 pub(super) const ALPHABET: &[u8; 64] =
     b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
-/// The last part of the hash. `magic` is `$apr1$` or `$1$`; of `salt` count 8 bytes.
+/// Computes the checksum field of the hash. `magic` is `$apr1$` or `$1$`. Only the first 8 bytes of
+/// `salt` are used.
 pub fn md5_crypt(password: &[u8], salt: &[u8], magic: &str) -> [u8; 22] {
     let salt = &salt[..salt.len().min(8)];
     let digest = |parts: &[&[u8]]| {
@@ -14,20 +15,20 @@ pub fn md5_crypt(password: &[u8], salt: &[u8], magic: &str) -> [u8; 22] {
         parts.iter().for_each(|part| digest.update(part));
         <[u8; 16]>::from(digest.finalize())
     };
-    let between = digest(&[password, salt, password]);
-    let mut first = Md5::new();
-    first.update(password);
-    first.update(magic);
-    first.update(salt);
+    let alternate = digest(&[password, salt, password]);
+    let mut initial = Md5::new();
+    initial.update(password);
+    initial.update(magic);
+    initial.update(salt);
     for piece in password.chunks(16) {
-        first.update(&between[..piece.len()]);
+        initial.update(&alternate[..piece.len()]);
     }
     let mut bits = password.len();
     while bits > 0 {
-        first.update(if bits & 1 == 1 { &[0] } else { &password[..1] });
+        initial.update(if bits & 1 == 1 { &[0] } else { &password[..1] });
         bits >>= 1;
     }
-    let mut last = <[u8; 16]>::from(first.finalize());
+    let mut last = <[u8; 16]>::from(initial.finalize());
     for round in 0..1000 {
         let (one, other) =
             if round % 2 == 1 { (password, &last[..]) } else { (&last[..], password) };
@@ -38,16 +39,16 @@ pub fn md5_crypt(password: &[u8], salt: &[u8], magic: &str) -> [u8; 22] {
     encode(&last)
 }
 
-/// Three bytes are four signs, the lowest bits first.
+/// Encodes each group of three bytes as four characters, least significant bits first.
 fn encode(digest: &[u8; 16]) -> [u8; 22] {
     const ORDER: [[usize; 3]; 5] = [[0, 6, 12], [1, 7, 13], [2, 8, 14], [3, 9, 15], [4, 10, 5]];
     let mut out = [0; 22];
-    let groups = ORDER.iter().map(|places| {
-        places.iter().fold(0, |bits: u32, place| bits << 8 | u32::from(digest[*place]))
+    let groups = ORDER.iter().map(|indexes| {
+        indexes.iter().fold(0, |bits: u32, index| bits << 8 | u32::from(digest[*index]))
     });
-    for (signs, mut bits) in out.chunks_mut(4).zip(groups.chain([digest[11].into()])) {
-        for sign in signs {
-            *sign = ALPHABET[bits as usize & 63];
+    for (characters, mut bits) in out.chunks_mut(4).zip(groups.chain([digest[11].into()])) {
+        for character in characters {
+            *character = ALPHABET[bits as usize & 63];
             bits >>= 6;
         }
     }

@@ -1,9 +1,9 @@
-//! Users and their passwords: what a client shows, what a file holds, and whether the two agree. No
-//! socket, no thread, no clock.
+//! HTTP Basic authentication: credentials, htpasswd files and password verification. This module
+//! uses no sockets, threads or clocks.
 //!
 //! ```text
-//!   Authorization: Basic … ─ credentials ─▶ known already? ── yes ─▶ good
-//!                                              └ no ─▶ users ─ hash ─▶ verify, up to seconds of a core
+//! Authorization: Basic … ─▶ credentials ─▶ cached? ── yes ─▶ accept
+//!                                            └ no ─▶ look up hash ─▶ verify (up to seconds of CPU)
 //! ```
 
 pub mod credentials;

@@ -1,4 +1,4 @@
-//! Files of users, as `htpasswd` and others write them: `name:hash`, one a line.
+//! Parsing of htpasswd files, which have one `name:hash` entry per line.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -9,24 +9,24 @@ use super::password_hash::PasswordHash;
 
 const BOM: char = '\u{feff}';
 
-/// Users with the hashes of their passwords.
+/// Users and their password hashes.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Users {
     /// Sorted by name.
     users: Vec<(Box<str>, PasswordHash)>,
-    /// The line of the first hash that is weak, and how many are.
+    /// The line number of the first weak hash, and the number of weak hashes.
     weak: Option<(u64, usize)>,
 }
 
-/// What is wrong with a line, counted from 1, and how to mend it.
+/// An invalid line in an htpasswd file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: {what}")]
 pub struct UserFault {
-    /// The line.
+    /// The line number, counted from 1.
     pub line: u64,
     /// The cause.
     pub what: String,
-    /// In the imperative.
+    /// A hint on how to fix the line.
     pub remedy: String,
 }
 
@@ -90,24 +90,24 @@ impl Users {
         remaining
     }
 
-    /// The hash of the password of `name`.
+    /// Returns the password hash of user `name`.
     pub fn get(&self, name: &str) -> Option<&PasswordHash> {
         let at = self.users.binary_search_by(|(known, _)| (**known).cmp(name)).ok()?;
         Some(&self.users[at].1)
     }
 
-    /// The hash to check against for a name that is none, so that the answer takes as long as for one
-    /// that is; the same for the same `number`. `None` if there are no users.
+    /// Returns a hash to verify for an unknown user, so that response time does not reveal which
+    /// users exist. The same `number` selects the same hash. Returns `None` if there are no users.
     pub fn decoy(&self, number: usize) -> Option<&PasswordHash> {
         Some(&self.users[number.checked_rem(self.users.len())?].1)
     }
 
-    /// How many users there are.
+    /// Returns the number of users.
     pub fn count(&self) -> usize {
         self.users.len()
     }
 
-    /// The line of the first hash by which passwords are found within hours, and how many are so.
+    /// Returns the line number of the first weak hash, and the number of weak hashes.
     pub fn weak(&self) -> Option<(u64, usize)> {
         self.weak
     }
@@ -186,7 +186,7 @@ mod tests {
     const SHA: &str = "{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=";
 
     #[test]
-    fn a_file_is_read_however_it_was_written() {
+    fn accepts_comments_crlf_and_extra_fields() {
         let text = format!(
             "# staff\r\n\r\nbob:{SHA}\r\n  # off: eve:{SHA}\nälice:{SHA}:Alice, until May:more\n\t\nc d:{SHA}  "
         );
@@ -203,13 +203,16 @@ mod tests {
     }
 
     #[test]
-    fn each_line_that_names_no_user_is_told() {
+    fn every_invalid_line_is_reported() {
         let text = format!("a:{SHA}\nb\n:{SHA}\nc:\nd:rqXexS6ZhobKA\na:{SHA}\ne:secret\n");
-        let faults = Users::parse(&text).unwrap_err();
-        let told: Vec<_> = faults.iter().map(ToString::to_string).collect();
-        assert_eq!(faults.iter().map(|fault| fault.line).collect::<Vec<_>>(), [2, 3, 4, 5, 6, 7]);
-        assert!(told[3].contains("8 characters") && told[4].contains("line 1"), "{told:?}");
-        assert!(!told.concat().contains("secret"), "{told:?}");
+        let errors = Users::parse(&text).unwrap_err();
+        let messages: Vec<_> = errors.iter().map(ToString::to_string).collect();
+        assert_eq!(errors.iter().map(|error| error.line).collect::<Vec<_>>(), [2, 3, 4, 5, 6, 7]);
+        assert!(
+            messages[3].contains("8 characters") && messages[4].contains("line 1"),
+            "{messages:?}"
+        );
+        assert!(!messages.concat().contains("secret"), "{messages:?}");
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! Addresses by role, so that a client's can never be passed where a backend's is meant, and
-//! [`Endpoint`], a `host:port` as people write it.
+//! Socket addresses typed by role, so that a client address cannot be passed as a backend address,
+//! and [`Endpoint`], an unresolved `host:port`.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -13,7 +13,7 @@ macro_rules! role {
         pub struct $name(pub SocketAddr);
 
         impl $name {
-            /// The address without its port, IPv4-mapped IPv6 folded to IPv4.
+            /// Returns the IP address, with IPv4-mapped IPv6 converted to IPv4.
             pub fn ip(self) -> IpAddr {
                 self.0.ip().to_canonical()
             }
@@ -21,7 +21,7 @@ macro_rules! role {
 
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                // Only the folded one is made anew, for an address of IPv6 may have a scope.
+                // Rebuild only mapped addresses, because rebuilding would drop an IPv6 scope ID.
                 match self.ip() == self.0.ip() {
                     true => self.0.fmt(f),
                     false => SocketAddr::new(self.ip(), self.0.port()).fmt(f),
@@ -32,15 +32,15 @@ macro_rules! role {
 }
 
 role!(
-    /// The client's end of a connection.
+    /// The address of a client.
     ClientAddr
 );
 role!(
-    /// Where a rule listens.
+    /// The address that a rule listens on.
     ListenAddr
 );
 role!(
-    /// A resolved backend.
+    /// The resolved address of a backend.
     BackendAddr
 );
 role!(
@@ -52,12 +52,12 @@ impl ListenAddr {
     /// Whether a listener on this address accepts connections to `ip`: `0.0.0.0` covers all IPv4,
     /// `[::]` covers both families.
     pub fn covers(self, ip: IpAddr) -> bool {
-        let own = self.0.ip();
-        own == ip || (own.is_unspecified() && (own.is_ipv6() || ip.is_ipv4()))
+        let bound = self.0.ip();
+        bound == ip || (bound.is_unspecified() && (bound.is_ipv6() || ip.is_ipv4()))
     }
 
-    /// Whether some connection could come to either of the two. Port 0 is the system's choice and
-    /// never meets another.
+    /// Whether both listeners could accept the same connection. Port 0 is assigned by the kernel
+    /// and never overlaps.
     pub fn overlaps(self, other: ListenAddr) -> bool {
         let (one, two) = (self.0, other.0);
         one.port() == two.port()
@@ -66,53 +66,53 @@ impl ListenAddr {
     }
 }
 
-/// The host half of an [`Endpoint`].
+/// The host part of an [`Endpoint`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Host {
-    /// An address, nothing to resolve.
+    /// An IP address.
     Ip(IpAddr),
-    /// A DNS name, resolved and re-resolved.
+    /// A DNS name, which is resolved periodically.
     Name(Arc<str>),
 }
 
-/// `host:port` as people write it: `10.0.0.1:80`, `[::1]:80`, `app.internal:8082`.
+/// An unresolved `host:port`, such as `10.0.0.1:80`, `[::1]:80` or `app.internal:8082`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Endpoint {
-    /// Address or name.
+    /// An IP address or DNS name.
     pub host: Host,
-    /// Port, never 0 for a backend or a peer.
+    /// The port. It is never 0 for a backend or a peer.
     pub port: u16,
 }
 
-/// Why a text is not an [`Endpoint`]; the message says what to write instead.
+/// An error in parsing an [`Endpoint`]. The message includes a hint.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EndpointError {
-    /// No `:port` at the end.
+    /// The `:port` suffix is missing.
     #[error("`{0}` has no port; write `host:port`, for example `10.0.0.1:8080`")]
     NoPort(String),
-    /// A port that is not 0..=65535.
-    #[error("{}", of_url(.0).unwrap_or_else(|| format!("`{}` has a port that is not a number from 0 to 65535", .0)))]
+    /// The port is not a number from 0 to 65535.
+    #[error("{}", url_hint(.0).unwrap_or_else(|| format!("`{}` has a port that is not a number from 0 to 65535", .0)))]
     BadPort(String),
-    /// Neither an address nor a DNS name.
-    #[error("{}", of_url(.0).unwrap_or_else(|| format!("`{}` is neither an IP address nor a DNS name; write IPv6 addresses as `[::1]:8080`", .0)))]
+    /// The host is neither an IP address nor a DNS name.
+    #[error("{}", url_hint(.0).unwrap_or_else(|| format!("`{}` is neither an IP address nor a DNS name; write IPv6 addresses as `[::1]:8080`", .0)))]
     BadHost(String),
 }
 
-/// What to write in place of a URL, if `text` is one.
-fn of_url(text: &str) -> Option<String> {
+/// If `text` is a URL, returns a message that suggests the equivalent endpoint.
+fn url_hint(text: &str) -> Option<String> {
     let (scheme, rest) = text.split_once("://")?;
     let host = rest.split(['/', '?', '#']).next().filter(|host| !host.is_empty())?;
     let (scheme, host) = (scheme.to_ascii_lowercase(), host.rsplit('@').next()?);
     let port = if ["https", "wss", "grpcs"].contains(&&*scheme) { 443 } else { 80 };
-    let meant = match host.parse::<Endpoint>() {
-        Ok(meant) => meant,
+    let suggested = match host.parse::<Endpoint>() {
+        Ok(suggested) => suggested,
         Err(_) => format!("{host}:{port}").parse().ok()?,
     };
-    Some(format!("`{text}` is a URL; write `{meant}`"))
+    Some(format!("`{text}` is a URL; write `{suggested}`"))
 }
 
 impl Endpoint {
-    /// The socket address, when the host is an address already.
+    /// Returns the socket address if the host is an IP address.
     pub fn literal(&self) -> Option<SocketAddr> {
         match self.host {
             Host::Ip(ip) => Some(SocketAddr::new(ip, self.port)),
@@ -151,8 +151,8 @@ impl FromStr for Endpoint {
     }
 }
 
-/// RFC 1123 host names, underscores allowed as compose and SRV names have them; a name of digits
-/// and dots alone is a mistyped address, not a name.
+/// Whether `host` is an RFC 1123 hostname. Underscores are allowed for Docker Compose and SRV
+/// names. A host of only digits and dots is rejected as a mistyped IP address.
 fn is_dns_name(host: &str) -> bool {
     let host = host.strip_suffix('.').unwrap_or(host);
     !host.is_empty()
@@ -181,14 +181,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mapped_address_reads_as_the_one_that_it_stands_for() {
+    fn mapped_address_displays_as_ipv4() {
         let shown = |text: &str| ClientAddr(text.parse().unwrap()).to_string();
         assert_eq!(shown("[::ffff:192.0.2.1]:80"), "192.0.2.1:80");
         assert_eq!(shown("[fe80::1%2]:80"), "[fe80::1%2]:80");
     }
 
     #[test]
-    fn an_error_does_not_contain_the_password_of_a_url() {
+    fn errors_omit_url_passwords() {
         for text in ["https://app:opensesame@db", "app:opensesame@db:1", "pg://a:opensesame@db:1/a"]
         {
             let error = text.parse::<Endpoint>().unwrap_err().to_string();
@@ -197,14 +197,14 @@ mod tests {
     }
 
     #[test]
-    fn an_endpoint_prints_as_it_was_written() {
+    fn endpoint_round_trips() {
         for text in ["10.0.0.1:80", "[::1]:80", "app.internal:8082", "node_1:9090"] {
             assert_eq!(text.parse::<Endpoint>().unwrap().to_string(), text);
         }
     }
 
     #[test]
-    fn a_mistyped_endpoint_is_refused_with_its_reason() {
+    fn invalid_endpoints_report_the_cause() {
         assert!(matches!("10.0.0.1".parse::<Endpoint>(), Err(EndpointError::NoPort(_))));
         assert!(matches!("a:".parse::<Endpoint>(), Err(EndpointError::NoPort(_))));
         assert!(matches!("a:70000".parse::<Endpoint>(), Err(EndpointError::BadPort(_))));
@@ -215,20 +215,20 @@ mod tests {
     }
 
     #[test]
-    fn a_url_is_answered_by_what_to_write() {
-        for (url, meant) in [
+    fn url_error_suggests_an_endpoint() {
+        for (url, suggested) in [
             ("http://10.0.0.1:8080", "10.0.0.1:8080"),
             ("http://10.0.0.1:8080/a?b", "10.0.0.1:8080"),
             ("https://app.internal", "app.internal:443"),
             ("tcp://app/", "app:80"),
         ] {
             let error = url.parse::<Endpoint>().unwrap_err().to_string();
-            assert!(error.ends_with(&format!("is a URL; write `{meant}`")), "{error}");
+            assert!(error.ends_with(&format!("is a URL; write `{suggested}`")), "{error}");
         }
     }
 
     #[test]
-    fn a_wildcard_listener_overlaps_what_it_covers() {
+    fn wildcard_listener_overlaps_covered_addresses() {
         let overlap = |a: &str, b: &str| {
             let [a, b] = [a, b].map(|text| ListenAddr(text.parse().unwrap()));
             assert_eq!(a.overlaps(b), b.overlaps(a));
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mapped_address_counts_as_ipv4() {
+    fn mapped_address_converts_to_ipv4() {
         let addr = ClientAddr("[::ffff:10.0.0.1]:5".parse().unwrap());
         assert_eq!(addr.ip(), "10.0.0.1".parse::<IpAddr>().unwrap());
     }

@@ -1,63 +1,63 @@
-//! Publish and view: one writer publishes a whole value, many readers see it whole or not at all.
+//! A value that one writer replaces atomically and many readers load without locking.
 
 use std::ops::Deref;
 use std::sync::Arc;
 
 use arc_swap::{ArcSwap, Guard};
 
-/// The writing end. Not `Clone`: a value has one publisher.
+/// The write handle. It is not `Clone`, so each value has one publisher.
 #[derive(Debug)]
 pub struct Publisher<T>(Arc<ArcSwap<T>>);
 
-/// The reading end: cheap to clone, wait-free to read.
+/// A read handle. It is cheap to clone, and reads are wait-free.
 #[derive(Debug)]
 pub struct View<T>(Arc<ArcSwap<T>>);
 
-/// A value that is read while it may be replaced; what was read stays as it was.
+/// A snapshot of the value, unaffected by later updates.
 pub struct ViewGuard<T>(Guard<Arc<T>>);
 
-/// A cell that begins with `first`.
-pub fn publish_and_view<T>(first: T) -> (Publisher<T>, View<T>) {
-    let cell = Arc::new(ArcSwap::from_pointee(first));
+/// Creates a cell with an initial value.
+pub fn publish_and_view<T>(initial: T) -> (Publisher<T>, View<T>) {
+    let cell = Arc::new(ArcSwap::from_pointee(initial));
     (Publisher(Arc::clone(&cell)), View(cell))
 }
 
 impl<T> Publisher<T> {
-    /// Replaces the value for all views at once.
+    /// Atomically replaces the value for all views.
     pub fn publish(&self, next: T) {
         self.0.store(Arc::new(next));
     }
 
-    /// Replaces the value by one that is shared already.
+    /// Like [`Publisher::publish`], for a value that is already in an `Arc`.
     pub fn publish_shared(&self, next: Arc<T>) {
         self.0.store(next);
     }
 
-    /// One more view of this cell.
+    /// Creates another view of this cell.
     pub fn view(&self) -> View<T> {
         View(Arc::clone(&self.0))
     }
 
-    /// The value as last published.
+    /// Returns the most recently published value.
     pub fn current(&self) -> Arc<T> {
         self.0.load_full()
     }
 }
 
 impl<T> View<T> {
-    /// The value now, to read and let go (no reference count is touched).
+    /// Borrows the current value for a short time, without changing its reference count.
     pub fn load(&self) -> ViewGuard<T> {
         ViewGuard(self.0.load())
     }
 
-    /// The value now, to keep.
+    /// Returns an owned reference to the current value.
     pub fn load_full(&self) -> Arc<T> {
         self.0.load_full()
     }
 }
 
 impl<T: Default> Default for View<T> {
-    /// A view of a value that is never replaced.
+    /// Creates a view of a default value that never changes.
     fn default() -> Self {
         View(Arc::new(ArcSwap::from_pointee(T::default())))
     }
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_view_sees_what_was_published_last_and_keeps_what_it_loaded() {
+    fn view_sees_updates_while_loaded_values_stay_unchanged() {
         let (publisher, view) = publish_and_view(1);
         let kept = view.load_full();
         publisher.publish(2);

@@ -1,45 +1,45 @@
-//! The drain signal: the node sets it, and everything that has to come to an end waits for it.
+//! The graceful shutdown signal. The node advances it, and tasks that must stop wait for it.
 
 use tokio::sync::watch;
 
-/// How far the end has come. Only ever grows.
+/// The stage of a graceful shutdown. It never moves backward.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Draining {
-    /// Running.
+    /// Running normally.
     #[default]
     No,
-    /// New work is no longer taken; what is under way goes on.
+    /// No new work is accepted. Work in flight continues.
     Started,
-    /// What is still under way is cut.
+    /// Any remaining work is aborted.
     Over,
 }
 
-/// The receiving end; cheap to clone.
+/// A receiver of the drain signal. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct DrainWatch(watch::Receiver<Draining>);
 
-/// The sending end.
+/// The sender of the drain signal.
 #[derive(Debug)]
 pub struct DrainSignal(watch::Sender<Draining>);
 
-/// A signal at its first stage, [`Draining::No`].
+/// Creates a drain signal in the stage [`Draining::No`].
 pub fn drain_signal() -> (DrainSignal, DrainWatch) {
     let (tx, rx) = watch::channel(Draining::No);
     (DrainSignal(tx), DrainWatch(rx))
 }
 
 impl DrainSignal {
-    /// One more receiving end.
+    /// Creates another receiver.
     pub fn watch(&self) -> DrainWatch {
         DrainWatch(self.0.subscribe())
     }
 
-    /// Moves on to `stage`; a stage that was passed already is ignored.
+    /// Advances to `stage`, unless that stage has already been reached.
     pub fn advance(&self, stage: Draining) {
-        self.0.send_if_modified(|now| {
-            let later = stage > *now;
+        self.0.send_if_modified(|current| {
+            let later = stage > *current;
             if later {
-                *now = stage;
+                *current = stage;
             }
             later
         });
@@ -47,15 +47,15 @@ impl DrainSignal {
 }
 
 impl DrainWatch {
-    /// The stage now.
+    /// Returns the current stage.
     pub fn stage(&self) -> Draining {
         *self.0.borrow()
     }
 
-    /// Waits until at least `stage` is reached; also ends when the signal's owner is gone.
+    /// Waits until `stage` is reached or the sender is dropped.
     pub async fn reached(&mut self, stage: Draining) {
-        // An error means that the owner is gone, which is an end as well.
-        let _ = self.0.wait_for(|now| *now >= stage).await;
+        // An error means that the sender was dropped, which also counts as shutdown.
+        let _ = self.0.wait_for(|current| *current >= stage).await;
     }
 }
 
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_drain_never_goes_back() {
+    async fn stage_never_moves_backward() {
         let (signal, mut drain) = drain_signal();
         signal.advance(Draining::Over);
         signal.advance(Draining::Started);

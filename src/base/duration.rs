@@ -1,23 +1,23 @@
-//! Durations as people write them: one reader for files, commands and the API.
+//! The duration parser for configuration files, command-line arguments and the API.
 
 use std::fmt;
 use std::time::Duration;
 
-/// Why a text is no duration. Prints what is wrong; [`remedy`](Self::remedy) says what to write.
+/// An invalid duration. `Display` describes the problem, and [`remedy`](Self::remedy) gives a hint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DurationError {
     /// A number without a unit.
     NoUnit(String),
-    /// `M` stands for months to some and for minutes to others.
+    /// The unit `M`, which could mean minutes or months.
     Months(String),
-    /// More than can be counted, or parts of a nanosecond.
+    /// The value overflows, or has a fraction of a nanosecond.
     OutOfRange,
-    /// Anything else.
+    /// Any other syntax error.
     Unreadable,
 }
 
 impl DurationError {
-    /// What to write.
+    /// Returns a hint on how to fix the value.
     pub fn remedy(&self) -> String {
         match self {
             DurationError::NoUnit(number) => {
@@ -48,21 +48,22 @@ impl fmt::Display for DurationError {
 
 impl std::error::Error for DurationError {}
 
-/// `500ms`, `1.5s`, `10min`, `1h 30m`, `2d`, or `0`.
+/// Parses a duration such as `500ms`, `1.5s`, `10min`, `1h 30m`, `2d` or `0`.
 ///
 /// # Errors
-/// When it is none, or could be two.
+/// The text is invalid or ambiguous.
 pub fn parse_duration(text: &str) -> Result<Duration, DurationError> {
     let text = text.trim();
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') {
         let zero = text.bytes().all(|byte| byte == b'0');
         return if zero { Ok(Duration::ZERO) } else { Err(DurationError::NoUnit(text.to_owned())) };
     }
-    // The library takes `1 0s` for ten seconds.
+    // humantime would parse `1 0s` as 10 seconds.
     let words: Vec<&str> = text.split_whitespace().collect();
     let digit = |c: Option<char>| c.is_some_and(|c| c.is_ascii_digit() || c == '.');
-    let torn = |pair: &[&str]| digit(pair[0].chars().last()) && digit(pair[1].chars().next());
-    if words.windows(2).any(torn) {
+    let splits_number =
+        |pair: &[&str]| digit(pair[0].chars().last()) && digit(pair[1].chars().next());
+    if words.windows(2).any(splits_number) {
         return Err(DurationError::Unreadable);
     }
     if let Some(number) = months(text) {
@@ -74,10 +75,10 @@ pub fn parse_duration(text: &str) -> Result<Duration, DurationError> {
     })
 }
 
-/// The number before a unit `M`.
+/// Returns the number before the unit `M`, if that unit occurs.
 fn months(text: &str) -> Option<&str> {
-    let ends = |at: usize| !text[at + 1..].starts_with(|c: char| c.is_alphabetic());
-    let (at, _) = text.match_indices('M').find(|(at, _)| ends(*at))?;
+    let ends_unit = |at: usize| !text[at + 1..].starts_with(|c: char| c.is_alphabetic());
+    let (at, _) = text.match_indices('M').find(|(at, _)| ends_unit(*at))?;
     let before = text[..at].trim_end();
     let digits = before.len() - before.bytes().rev().take_while(u8::is_ascii_digit).count();
     (digits < before.len()).then_some(&before[digits..])
@@ -88,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_duration_reads_as_people_write_it() {
+    fn parses_common_formats() {
         for (text, ms) in [
             ("500ms", 500),
             ("3s", 3_000),
@@ -104,15 +105,15 @@ mod tests {
         ] {
             assert_eq!(parse_duration(text), Ok(Duration::from_millis(ms)), "{text}");
         }
-        for wrong in ["", "s", "-3s", "3 s s", "1 0s", "1 .5s", "3x", "1s,5", "³s", "M", "∞"] {
-            assert_eq!(parse_duration(wrong), Err(DurationError::Unreadable), "{wrong}");
+        for invalid in ["", "s", "-3s", "3 s s", "1 0s", "1 .5s", "3x", "1s,5", "³s", "M", "∞"] {
+            assert_eq!(parse_duration(invalid), Err(DurationError::Unreadable), "{invalid}");
         }
         let long = "99999999999999999999s";
         assert_eq!(parse_duration(long), Err(DurationError::OutOfRange));
     }
 
     #[test]
-    fn what_could_be_two_is_refused_with_both() {
+    fn ambiguous_values_get_a_hint_with_both_meanings() {
         let remedy = |text| parse_duration(text).unwrap_err().remedy();
         assert_eq!(remedy("3"), "write `3s` for seconds, `3ms` for milliseconds");
         assert_eq!(remedy("10M"), "write `10m` for minutes, `300d` for months");

@@ -1,23 +1,23 @@
-//! Events: what operators want to hear of at once, told where it happens. Who keeps them, and shows
-//! those of the whole cluster, is the node above.
+//! Events that operators need to know about. Modules emit them where they occur, and the node
+//! stores them and merges them across the cluster.
 
 use std::fmt;
 use std::sync::Arc;
 
-/// Defines each kind with its name, which stays as it is: programs select by it.
+/// Defines the event kinds. The names are stable, because API clients filter by them.
 macro_rules! kinds {
     ($($(#[$doc:meta])* $kind:ident = $name:literal),+ $(,)?) => {
-        /// What happened.
+        /// The type of an event.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
         pub enum EventKind {
             $($(#[$doc])* $kind),+
         }
 
         impl EventKind {
-            /// All kinds.
+            /// All event kinds.
             pub const ALL: &'static [EventKind] = &[$(EventKind::$kind),+];
 
-            /// Its name in the API.
+            /// Returns the name used in the API.
             pub fn name(self) -> &'static str {
                 match self {
                     $(EventKind::$kind => $name),+
@@ -28,74 +28,74 @@ macro_rules! kinds {
 }
 
 kinds! {
-    /// A node serves.
+    /// A node started serving traffic.
     NodeStarted = "node_started",
-    /// A node drains, and ends then.
+    /// A node started a graceful shutdown.
     NodeStopping = "node_stopping",
-    /// A node became a member, or is back.
+    /// A node joined or rejoined the cluster.
     NodeJoined = "node_joined",
-    /// A member answers no more.
+    /// A member stopped responding.
     NodeFailed = "node_failed",
-    /// A member left in order.
+    /// A member left the cluster gracefully.
     NodeLeft = "node_left",
-    /// A backend gets connections again.
+    /// A backend became healthy.
     BackendUp = "backend_up",
-    /// A backend gets none, by its checks.
+    /// A backend failed its health checks.
     BackendDown = "backend_down",
-    /// A backend gets none for a while, as connects or requests failed.
+    /// A backend was temporarily ejected after connection or request failures.
     BackendEjected = "backend_ejected",
-    /// That is over.
+    /// An ejected backend returned to service.
     BackendReadmitted = "backend_readmitted",
-    /// A backend gets no requests, as too many failed.
+    /// A backend's circuit breaker opened after too many failed requests.
     CircuitOpened = "circuit_opened",
-    /// A probe went well.
+    /// A backend's circuit breaker closed after a successful probe.
     CircuitClosed = "circuit_closed",
     /// An operator drained a backend.
     BackendDrained = "backend_drained",
-    /// And took it in again.
+    /// An operator returned a drained backend to service.
     BackendUndrained = "backend_undrained",
     /// An operator added or removed a backend, or changed its weight.
     BackendChanged = "backend_changed",
     /// An operator banned a client.
     ClientBanned = "client_banned",
-    /// And lifted the ban.
+    /// An operator lifted a ban.
     ClientUnbanned = "client_unbanned",
-    /// A node runs another configuration.
+    /// A node applied a new configuration.
     ConfigReloaded = "config_reloaded",
-    /// A node refused one.
+    /// A node rejected a new configuration.
     ConfigRefused = "config_refused",
-    /// A certificate, or a revocation list, ends soon or has ended.
+    /// A certificate or CRL expires soon or has expired.
     CertificateExpiring = "certificate_expiring",
-    /// A node read other certificates.
+    /// A node loaded new certificates.
     CertificatesRenewed = "certificates_renewed",
 }
 
-/// One event, as it is told.
+/// An event as emitted by a module.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// What happened.
+    /// The type of the event.
     pub kind: EventKind,
-    /// To whom: the name of a node, `rule/backend`, a client. What several nodes tell of one subject
-    /// within seconds is one event.
+    /// The affected node name, `rule/backend` or client. Events about the same subject from several
+    /// nodes within a few seconds are merged.
     pub subject: String,
-    /// The whole of it, for people.
+    /// A human-readable description.
     pub text: String,
 }
 
-/// Takes events; a clone leads to the same place. The default drops them.
+/// A destination for events. Clones share it, and the default sink discards events.
 #[derive(Clone, Default)]
 pub struct EventSink(Option<Arc<dyn Fn(Event) + Send + Sync>>);
 
 impl EventSink {
-    /// Hands events to `take`, on whichever thread they are told: it must be quick.
-    pub fn new(take: impl Fn(Event) + Send + Sync + 'static) -> EventSink {
-        EventSink(Some(Arc::new(take)))
+    /// Creates a sink that calls `handler` on the emitting thread. The handler must return quickly.
+    pub fn new(handler: impl Fn(Event) + Send + Sync + 'static) -> EventSink {
+        EventSink(Some(Arc::new(handler)))
     }
 
-    /// Tells an event.
+    /// Emits an event.
     pub fn tell(&self, kind: EventKind, subject: impl ToString, text: impl ToString) {
-        if let Some(take) = &self.0 {
-            take(Event { kind, subject: subject.to_string(), text: text.to_string() });
+        if let Some(handler) = &self.0 {
+            handler(Event { kind, subject: subject.to_string(), text: text.to_string() });
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Opening a file to read it, without ever blocking: a FIFO without a writer would hold up a start,
-//! a check and a reload for ever.
+//! Opens files without blocking. Otherwise, a FIFO with no writer would hang startup, validation or
+//! a reload forever.
 
 use std::fs::{self, File, Metadata};
 use std::io::{self, Read as _};
@@ -11,48 +11,47 @@ use super::text::decode;
 /// Opens the regular file at `path`.
 ///
 /// # Errors
-/// It cannot be opened, or is something else: a directory, a FIFO, a socket, a device.
+/// The file cannot be opened, or is a directory, FIFO, socket or device.
 pub fn open(path: &Path) -> io::Result<File> {
-    // Checked before it is opened, for opening alone has an effect on some devices.
+    // Check first, because merely opening some devices has side effects.
     must_be_regular(&fs::metadata(path)?)?;
-    // The file may have been replaced since: so the open must not block, and this second check is
-    // the one that counts.
+    // The file may have been replaced since the first check, so open it without blocking and check
+    // again.
     let file = File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path)?;
     must_be_regular(&file.metadata()?)?;
     Ok(file)
 }
 
-/// Opens what was typed: a regular file, or a pipe that the shell hands over, as `/dev/stdin` or
-/// `<(…)`.
+/// Opens a path from the command line. Unlike [`open`], this also accepts a pipe from the shell,
+/// such as `/dev/stdin` or `<(…)`.
 ///
 /// # Errors
-/// As [`open`].
+/// The same as for [`open`].
 pub fn open_typed(path: &Path) -> io::Result<File> {
-    let handed_over = path == Path::new("/dev/stdin")
+    let is_inherited = path == Path::new("/dev/stdin")
         || ["/dev/fd", "/proc/self/fd"].iter().any(|descriptors| path.starts_with(descriptors));
-    if handed_over { File::open(path) } else { open(path) }
+    if is_inherited { File::open(path) } else { open(path) }
 }
 
-/// Reads a text of at most `most` bytes, however it was saved.
+/// Reads a UTF-8 or UTF-16 text file of at most `max_bytes` bytes.
 ///
 /// # Errors
-/// It cannot be read, is longer, or no text.
-pub fn read_text(file: File, most: u64) -> io::Result<String> {
+/// The file is unreadable, too large, or not valid text.
+pub fn read_text(file: File, max_bytes: u64) -> io::Result<String> {
     let mut bytes = Vec::new();
-    file.take(most + 1).read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > most {
-        return Err(io::Error::other(format!("it is larger than {most} bytes")));
+    file.take(max_bytes + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > max_bytes {
+        return Err(io::Error::other(format!("it is larger than {max_bytes} bytes")));
     }
     Ok(decode(bytes)?)
 }
 
-/// Whether a file may be written in the place of `path`: where there is a device or the like, programs
-/// rely on it.
+/// Checks that `path` is safe to replace. Other programs depend on special files such as devices.
 ///
 /// # Errors
-/// There is something that is no regular file.
+/// `path` exists and is not a regular file.
 pub fn may_be_replaced(path: &Path) -> io::Result<()> {
-    fs::metadata(path).map_or(Ok(()), |there| must_be_regular(&there))
+    fs::metadata(path).map_or(Ok(()), |metadata| must_be_regular(&metadata))
 }
 
 fn must_be_regular(metadata: &Metadata) -> io::Result<()> {
@@ -82,33 +81,33 @@ mod tests {
 
     use super::*;
 
-    /// The error of opening `path`; a call that blocks fails the test.
-    fn refusal(path: &Path) -> String {
-        let (sender, refusal) = mpsc::channel();
+    /// Returns the error from opening `path`. The test fails if the call blocks.
+    fn open_error(path: &Path) -> String {
+        let (sender, receiver) = mpsc::channel();
         let path = path.to_owned();
         std::thread::spawn(move || sender.send([open(&path), open_typed(&path)]));
-        let [strict, typed] = refusal.recv_timeout(Duration::from_secs(20)).expect("it waits");
-        let refusal = strict.unwrap_err().to_string();
-        assert_eq!(typed.unwrap_err().to_string(), refusal);
-        refusal
+        let [strict, typed] = receiver.recv_timeout(Duration::from_secs(20)).expect("open blocked");
+        let message = strict.unwrap_err().to_string();
+        assert_eq!(typed.unwrap_err().to_string(), message);
+        message
     }
 
     #[test]
-    fn what_is_no_regular_file_is_refused_by_its_kind_and_not_waited_for() {
+    fn special_files_are_rejected_without_blocking() {
         let dir = tempfile::tempdir().unwrap();
         let fifo = dir.path().join("fifo");
         assert!(Command::new("mkfifo").arg(&fifo).status().unwrap().success());
-        assert_eq!(refusal(&fifo), "it is a FIFO, not a regular file");
-        assert_eq!(refusal(dir.path()), "it is a directory, not a regular file");
-        assert_eq!(refusal(Path::new("/dev/null")), "it is a device, not a regular file");
+        assert_eq!(open_error(&fifo), "it is a FIFO, not a regular file");
+        assert_eq!(open_error(dir.path()), "it is a directory, not a regular file");
+        assert_eq!(open_error(Path::new("/dev/null")), "it is a device, not a regular file");
         let socket = dir.path().join("socket");
         let _listener = UnixListener::bind(&socket).unwrap();
-        assert_eq!(refusal(&socket), "it is a socket, not a regular file");
-        assert!(refusal(&dir.path().join("none")).contains("No such file"));
+        assert_eq!(open_error(&socket), "it is a socket, not a regular file");
+        assert!(open_error(&dir.path().join("none")).contains("No such file"));
     }
 
     #[test]
-    fn a_file_is_read_through_links_and_a_pipe_when_it_was_typed() {
+    fn follows_symlinks_and_accepts_pipes_from_the_command_line() {
         let dir = tempfile::tempdir().unwrap();
         let [path, link] = ["file", "link"].map(|name| dir.path().join(name));
         fs::write(&path, "text").unwrap();
@@ -119,9 +118,9 @@ mod tests {
         let (reader, mut writer) = io::pipe().unwrap();
         writer.write_all(b" of a pipe").unwrap();
         drop(writer);
-        let handed = format!("/dev/fd/{}", reader.as_raw_fd());
-        assert!(open(Path::new(&handed)).unwrap_err().to_string().contains("a FIFO"));
-        open_typed(Path::new(&handed)).unwrap().read_to_string(&mut text).unwrap();
+        let inherited = format!("/dev/fd/{}", reader.as_raw_fd());
+        assert!(open(Path::new(&inherited)).unwrap_err().to_string().contains("a FIFO"));
+        open_typed(Path::new(&inherited)).unwrap().read_to_string(&mut text).unwrap();
         assert_eq!(text, "texttext of a pipe");
     }
 }

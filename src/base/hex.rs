@@ -1,8 +1,8 @@
-//! Bytes in hexadecimal.
+//! Hexadecimal encoding.
 
 use std::fmt::Write as _;
 
-/// Two lower-case digits a byte.
+/// Encodes each byte as two lowercase hexadecimal digits.
 pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::with_capacity(2 * bytes.len()), |mut text, byte| {
         // Writing to a String cannot fail.

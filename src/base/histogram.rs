@@ -1,14 +1,14 @@
-//! Times in a few buckets, as a metric has them.
+//! Duration histograms for metrics.
 
-/// A histogram at one moment.
+/// A snapshot of the duration histogram for one phase.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct PhaseHistogram {
-    /// One of them.
+    /// The name of the phase.
     pub phase: &'static str,
-    /// Upper bounds in seconds.
+    /// Upper bucket bounds in seconds.
     pub bounds: &'static [f64],
-    /// Counts per bucket, not cumulative; one more than `bounds`.
+    /// Non-cumulative counts per bucket. The last entry counts values above all bounds.
     pub counts: Vec<u64>,
-    /// Sum in seconds.
+    /// The sum of all durations in seconds.
     pub sum: f64,
 }

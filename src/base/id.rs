@@ -1,4 +1,4 @@
-//! Identities: nodes, boots, rules, limits, keys, backends.
+//! Identifiers for nodes, process starts, rules, limits, keys and backends.
 
 use std::fmt;
 use std::hash::Hasher;
@@ -8,32 +8,32 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
 
-/// A node, for as long as it keeps its state; random when it has none.
+/// Identifies a node. It is generated randomly and persists with the node's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct NodeId(pub u64);
 
-/// One start of a process: 48 random bits, fresh every time.
+/// Identifies one run of a process by 48 random bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct BootId(u64);
 
 impl BootId {
-    /// Keeps the low 48 bits.
+    /// Creates an ID from the low 48 bits of `bits`.
     pub const fn new(bits: u64) -> Self {
         BootId(bits & 0xffff_ffff_ffff)
     }
 
-    /// The 48 bits.
+    /// Returns the 48-bit value.
     pub fn bits(self) -> u64 {
         self.0
     }
 }
 
-/// The writer of a CRDT row: constant for the life of a process.
+/// Identifies the writer of a CRDT entry. It is constant for the lifetime of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Actor {
     /// The node.
     pub node: NodeId,
-    /// Its boot.
+    /// The run of the node's process.
     pub boot: BootId,
 }
 
@@ -76,43 +76,44 @@ macro_rules! name {
 }
 
 name!(
-    /// A rule's name: unique in a configuration, the same on every node.
+    /// A rule's name, which is unique within a configuration and the same on every node.
     RuleName
 );
 name!(
-    /// A node's name, as people know it.
+    /// A node's human-readable name.
     NodeName
 );
 
-/// A limit, known by its rule's name on every node, never by an index or an address.
+/// Identifies a limit. It is derived from the rule's name, so it is the same on every node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LimitId(pub u64);
 
 impl LimitId {
-    /// The id of the rate limit of rule `rule`.
+    /// Returns the ID of the rule's rate limit.
     pub fn of_rule(rule: &RuleName) -> Self {
         LimitId(stable_hash(0, rule.0.as_bytes()))
     }
 
-    /// The id of something else of the same rule that is limited, by its name.
+    /// Derives the ID of another limit in the same rule from that limit's name.
     pub fn part(self, name: &str) -> Self {
         LimitId(stable_hash(self.0, name.as_bytes()))
     }
 }
 
-/// A limited key (a client, say), hashed under the cluster's salt: the same on every node.
+/// The hash of a limit key, such as a client. It uses the cluster's salt, so it is the same on
+/// every node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct KeyHash(pub u64);
 
-/// SipHash-1-3 of `bytes` under `salt`: the same on every node and in every version, unlike the
-/// standard library's.
+/// Computes SipHash-1-3 of `bytes` with `salt`. Unlike the standard library's hasher, the result is
+/// stable across nodes and versions.
 pub fn stable_hash(salt: u64, bytes: &[u8]) -> u64 {
     let mut hasher = SipHasher13::new_with_keys(salt, 0x7469_6465_6761_7465);
     hasher.write(bytes);
     hasher.finish()
 }
 
-/// As [`stable_hash`], of an address.
+/// Applies [`stable_hash`] to an IP address.
 pub(crate) fn address_hash(salt: u64, address: IpAddr) -> u64 {
     match address {
         IpAddr::V4(ip) => stable_hash(salt, &ip.octets()),
@@ -120,17 +121,17 @@ pub(crate) fn address_hash(salt: u64, address: IpAddr) -> u64 {
     }
 }
 
-/// A backend as the whole cluster knows it: its rule and its resolved address.
+/// Identifies a backend across the cluster by its rule and resolved address.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct BackendKey {
-    /// The rule that uses it.
+    /// The rule that uses the backend.
     pub rule: RuleName,
-    /// Where it is.
+    /// The resolved address.
     pub address: SocketAddr,
 }
 
 impl BackendKey {
-    /// A number that stands for it, the same on every node.
+    /// Returns a numeric ID that is the same on every node.
     pub fn id(&self) -> u64 {
         let address = self.address.to_string();
         stable_hash(stable_hash(0, self.rule.0.as_bytes()), address.as_bytes())
@@ -142,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stable_hash_never_changes() {
+    fn stable_hash_depends_only_on_salt_and_input() {
         assert_eq!(stable_hash(0, b"web"), stable_hash(0, b"web"));
         assert_ne!(stable_hash(0, b"web"), stable_hash(1, b"web"));
         assert_eq!(address_hash(3, IpAddr::from(*b"abcd")), stable_hash(3, b"abcd"));

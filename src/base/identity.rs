@@ -2,25 +2,25 @@
 
 use std::fmt;
 
-/// The names of a verified client certificate; one without any name identifies no client.
+/// The names in a verified client certificate. At least one is needed to identify a client.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Identity {
     /// The subject's common name.
     pub common_name: Option<String>,
-    /// Subject alternative names: URIs (SPIFFE).
+    /// URI subject alternative names, such as SPIFFE IDs.
     pub uris: Vec<String>,
-    /// Subject alternative names: DNS.
+    /// DNS subject alternative names.
     pub dns: Vec<String>,
 }
 
 impl Identity {
-    /// Every name: the common name, URIs, DNS names.
+    /// Returns the common name, then the URIs, then the DNS names.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         let texts = self.uris.iter().chain(&self.dns).map(String::as_str);
         self.common_name.as_deref().into_iter().chain(texts)
     }
 
-    /// The name for logs and limits: the common name, else the first URI, else the first DNS name.
+    /// Returns the first of [`Identity::names`], which logs and limits use.
     pub fn name(&self) -> &str {
         self.names().next().unwrap_or("")
     }

@@ -1,5 +1,5 @@
-//! Types that all modules share: addresses and ids by role, the clock, published values, the drain
-//! signal. Imports no other module.
+//! Types that all modules share: typed addresses and IDs, the clock, published values and the drain
+//! signal. This module imports no other module.
 
 pub mod addr;
 pub mod cell;

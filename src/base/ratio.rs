@@ -1,16 +1,16 @@
-//! A share of a whole, written `20%`.
+//! A proportion, written as a percentage such as `20%`.
 
-/// From 0.0 (none) to 1.0 (all).
+/// A proportion from 0.0 to 1.0.
 #[derive(Clone, Copy, Debug, PartialEq, PartialOrd)]
 pub struct Ratio(f32);
 
 impl Ratio {
-    /// `percent` is clamped to 0..=100.
+    /// Creates a ratio from a percentage, clamped to 0..=100.
     pub fn percent(percent: f32) -> Self {
         Ratio((percent / 100.0).clamp(0.0, 1.0))
     }
 
-    /// 0.0 to 1.0.
+    /// Returns the ratio as a number from 0.0 to 1.0.
     pub fn fraction(self) -> f32 {
         self.0
     }

@@ -1,10 +1,10 @@
-//! Names that this module had in 0.1.0, for programs that were written against it.
+//! Deprecated aliases for the names in version 0.1.0.
 
 use super::{DrainWatch, Ratio};
 
 /// [`DrainWatch`].
-#[deprecated(since = "0.2.0", note = "is `DrainWatch` now")]
+#[deprecated(since = "0.2.0", note = "renamed to `DrainWatch`")]
 pub type Drain = DrainWatch;
 /// [`Ratio`].
-#[deprecated(since = "0.2.0", note = "is `Ratio` now")]
+#[deprecated(since = "0.2.0", note = "renamed to `Ratio`")]
 pub type Share = Ratio;

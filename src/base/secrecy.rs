@@ -1,8 +1,8 @@
-//! What must not be shown whole: values that may be credentials, known by the name that they stand
-//! under or by what they look like. Doubt counts for a secret.
+//! Heuristics that recognize credentials by their name or appearance, so that they can be masked.
+//! When in doubt, a value is treated as secret.
 
-/// Parts of names under which credentials stand.
-const SECRET: &[&str] = &[
+/// Substrings of header and parameter names that indicate a credential.
+const SECRET_NAME_PARTS: &[&str] = &[
     "auth",
     "cookie",
     "credential",
@@ -19,8 +19,8 @@ const SECRET: &[&str] = &[
     "ticket",
     "token",
 ];
-/// Words of names that say who somebody is, or where, and prove nothing.
-const TELLING: &[&str] = &[
+/// Words in names that indicate an identity or location, which is not a credential.
+const IDENTITY_WORDS: &[&str] = &[
     "account",
     "agent",
     "app",
@@ -52,45 +52,47 @@ const TELLING: &[&str] = &[
     "user",
     "zone",
 ];
-/// What a value of base64, hex or a word of a password is at least, to be taken for a secret.
-const RANDOM: usize = 20;
+/// Minimum length at which a random-looking token is treated as a secret.
+const MIN_RANDOM_LEN: usize = 20;
 
-/// Whether a credential may stand under `name`, a header or a parameter: `Authorization`,
-/// `X-Api-Key`, `access_token`.
+/// Whether a header or parameter called `name` may contain a credential, as `Authorization`,
+/// `X-Api-Key` and `access_token` do.
 pub fn names_secret(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
-    SECRET.iter().any(|part| name.contains(part))
+    SECRET_NAME_PARTS.iter().any(|part| name.contains(part))
 }
 
-/// Whether what stands under `name` only says who somebody is, or where: `X-Tenant`, `User-Agent`.
+/// Whether a header or parameter called `name` contains only an identity or location, as `X-Tenant`
+/// and `User-Agent` do.
 pub fn names_subject(name: &str) -> bool {
-    let is_telling = |word: &str| TELLING.iter().any(|known| word.eq_ignore_ascii_case(known));
-    !names_secret(name) && name.split(['-', '_']).any(is_telling)
+    let is_identity_word =
+        |word: &str| IDENTITY_WORDS.iter().any(|known| word.eq_ignore_ascii_case(known));
+    !names_secret(name) && name.split(['-', '_']).any(is_identity_word)
 }
 
-/// Whether `value` looks like a credential, whatever it is called: by its scheme, or a long word that
-/// nobody would choose.
+/// Whether `value` looks like a credential: it starts with an authentication scheme or contains a
+/// long random token.
 pub fn looks_secret(value: &str) -> bool {
     let (first, rest) = value.split_once(' ').unwrap_or((value, ""));
     names_scheme(first) && !rest.trim().is_empty()
         || value.split([' ', ',', ';', '=', '&']).any(is_random)
 }
 
-/// Whether `word` only says what kind of credential follows: `Bearer`.
+/// Whether `word` is an authentication scheme such as `Bearer`.
 pub fn names_scheme(word: &str) -> bool {
     ["basic", "bearer", "digest", "negotiate", "token", "apikey"]
         .iter()
         .any(|scheme| word.eq_ignore_ascii_case(scheme))
 }
 
-/// Letters and digits mixed, and no separators that words have.
+/// Whether `word` is a long mix of letters and digits in the base64 alphabets, and is not a path.
 fn is_random(word: &str) -> bool {
-    let sign = |byte: u8| byte.is_ascii_alphanumeric() || b"+/_-".contains(&byte);
-    let has = |kind: fn(&u8) -> bool| word.as_bytes().iter().filter(|byte| kind(byte)).count();
-    word.len() >= RANDOM
-        && word.bytes().all(sign)
-        && has(u8::is_ascii_digit) >= 3
-        && has(u8::is_ascii_alphabetic) >= 3
+    let is_token_char = |byte: u8| byte.is_ascii_alphanumeric() || b"+/_-".contains(&byte);
+    let count_of = |kind: fn(&u8) -> bool| word.as_bytes().iter().filter(|byte| kind(byte)).count();
+    word.len() >= MIN_RANDOM_LEN
+        && word.bytes().all(is_token_char)
+        && count_of(u8::is_ascii_digit) >= 3
+        && count_of(u8::is_ascii_alphabetic) >= 3
         && !word.starts_with('/')
 }
 
@@ -99,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_tell_credentials_from_what_only_says_who_it_is() {
+    fn names_are_classified_as_secret_or_identifying() {
         for name in ["Authorization", "X-Api-Key", "cookie", "X-User-Token", "session_id", "apikey"]
         {
             assert!(names_secret(name) && !names_subject(name), "{name}");
@@ -107,12 +109,12 @@ mod tests {
         for name in ["X-Tenant", "user-agent", "X-Forwarded-For", "x_customer_id"] {
             assert!(names_subject(name), "{name}");
         }
-        // Nobody knows what is in it.
+        // A name can be in neither category.
         assert!(!names_secret("X-Id") && !names_subject("X-Id"));
     }
 
     #[test]
-    fn values_are_taken_for_credentials_by_their_looks() {
+    fn values_are_classified_by_appearance() {
         for value in [
             "Bearer abc",
             "basic dXNlcjpwYXNz",

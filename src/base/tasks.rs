@@ -1,11 +1,11 @@
-//! Supervised tasks: a task that must not end is logged when it panics.
+//! Background tasks whose panics are logged.
 
 use std::future::Future;
 
 use tokio::task::{AbortHandle, JoinHandle};
 
-/// Spawns `task` on the current runtime. A panic in it is logged with `name`; nothing else of the
-/// process is touched. Aborting the handle ends the task.
+/// Spawns `task` on the current runtime. A panic is logged with `name` and does not affect the rest
+/// of the process. Aborting the handle cancels the task.
 pub fn spawn_supervised<F>(name: &'static str, task: F) -> JoinHandle<()>
 where
     F: Future<Output = ()> + Send + 'static,

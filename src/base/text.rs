@@ -1,16 +1,16 @@
-//! Text as people save it in files (UTF-8, with or without its mark, or UTF-16 with it), and text of
-//! others as a terminal may get it.
+//! Decoding of text files (UTF-8 with an optional byte order mark, or UTF-16 with one), and
+//! escaping of untrusted text for terminals.
 
 use std::borrow::Cow;
 use std::io;
 
-/// Why bytes are no text.
+/// A text decoding error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TextError {
-    /// This line, counted from 1, is the first that is not UTF-8.
+    /// The number of the first line that is not valid UTF-8, counted from 1.
     #[error("line {0} is not UTF-8 text")]
     Utf8(u64),
-    /// Has the mark of UTF-16 and goes on otherwise.
+    /// The input has a UTF-16 byte order mark but is not valid UTF-16.
     #[error("it has a UTF-16 byte order mark but is not valid UTF-16")]
     Utf16,
 }
@@ -21,10 +21,10 @@ impl From<TextError> for io::Error {
     }
 }
 
-/// The text of a file, without its mark.
+/// Decodes the content of a file and strips its byte order mark.
 ///
 /// # Errors
-/// It is none.
+/// The content is not valid UTF-8 or UTF-16.
 pub fn decode(mut bytes: Vec<u8>) -> Result<String, TextError> {
     let (unit, units): (fn([u8; 2]) -> u16, _) = match &*bytes {
         [0xff, 0xfe, units @ ..] => (u16::from_le_bytes, units),
@@ -34,8 +34,8 @@ pub fn decode(mut bytes: Vec<u8>) -> Result<String, TextError> {
                 bytes.drain(..3);
             }
             return String::from_utf8(bytes).map_err(|error| {
-                let good = &error.as_bytes()[..error.utf8_error().valid_up_to()];
-                TextError::Utf8(1 + good.iter().filter(|byte| **byte == b'\n').count() as u64)
+                let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
+                TextError::Utf8(1 + valid.iter().filter(|byte| **byte == b'\n').count() as u64)
             });
         }
     };
@@ -44,12 +44,12 @@ pub fn decode(mut bytes: Vec<u8>) -> Result<String, TextError> {
     String::from_utf16(&units).ok().filter(|_| odd.is_empty()).ok_or(TextError::Utf16)
 }
 
-/// Whether a terminal does something at this sign instead of showing it: control characters, and those
-/// that are not seen or turn the direction of a line.
-pub fn steers(sign: char) -> bool {
-    sign.is_control()
+/// Whether the character is unsafe to print to a terminal: a control character, an invisible
+/// character or a bidirectional override.
+pub fn steers(character: char) -> bool {
+    character.is_control()
         || matches!(
-            sign,
+            character,
             '\u{ad}'
                 | '\u{61c}'
                 | '\u{180e}'
@@ -62,25 +62,24 @@ pub fn steers(sign: char) -> bool {
         )
 }
 
-/// `text` as it may go to a terminal: signs that would steer it are written as `\u{…}`. Cut to
-/// `most` characters.
-pub fn printable(text: &str, most: usize) -> String {
-    let mut shown = String::with_capacity(text.len().min(most));
-    for (count, sign) in text.chars().enumerate() {
-        if count == most {
-            shown.push('…');
+/// Escapes unsafe characters as `\u{…}`, and truncates `text` to `max_chars` characters.
+pub fn printable(text: &str, max_chars: usize) -> String {
+    let mut output = String::with_capacity(text.len().min(max_chars));
+    for (count, character) in text.chars().enumerate() {
+        if count == max_chars {
+            output.push('…');
             break;
         }
-        push_printable(&mut shown, sign);
+        push_printable(&mut output, character);
     }
-    shown
+    output
 }
 
-/// Adds `sign` to `shown` as [`printable`] writes it.
-pub fn push_printable(shown: &mut String, sign: char) {
-    match steers(sign) {
-        true => shown.extend(sign.escape_unicode()),
-        false => shown.push(sign),
+/// Appends `character` to `output`, escaped as in [`printable`].
+pub fn push_printable(output: &mut String, character: char) {
+    match steers(character) {
+        true => output.extend(character.escape_unicode()),
+        false => output.push(character),
     }
 }
 
@@ -88,7 +87,7 @@ pub fn push_printable(shown: &mut String, sign: char) {
 /// kept, so that complete log lines can be passed in. JSON text keeps its meaning.
 pub(crate) fn escape_controls(text: &str) -> Cow<'_, str> {
     let needs_escape = |character| character != '\n' && steers(character);
-    let is_plain_ascii = text.bytes().all(|byte| matches!(byte, b' '..=b'~' | b'\n'));
+    let is_plain_ascii = text.bytes().location(|byte| matches!(byte, b' '..=b'~' | b'\n'));
     if is_plain_ascii || !text.contains(needs_escape) {
         return text.into();
     }
@@ -105,23 +104,24 @@ pub(crate) fn escape_controls(text: &str) -> Cow<'_, str> {
     escaped.into()
 }
 
-/// As [`printable`], sign for sign, where columns are to stay: those that would steer are `?`.
+/// Replaces each unsafe character with `?`, which preserves column alignment.
 pub fn masked(text: &str) -> String {
     text.replace(steers, "?")
 }
 
-/// As [`masked`], of a text that may have several lines.
+/// Like [`masked`], but keeps line feeds.
 pub fn masked_lines(text: &str) -> String {
-    text.replace(|sign| sign != '\n' && steers(sign), "?")
+    text.replace(|character| character != '\n' && steers(character), "?")
 }
 
-/// Several faults, one a line, as one line: how many there are, where `all` of them stand, and the first.
-pub fn first_fault(faults: &str, all: &str) -> String {
-    let mut lines = faults.lines();
+/// Summarizes `errors`, which has one error per line, as a count and the first error. `location` tells
+/// the reader where to find the complete list. A single error is returned unchanged.
+pub fn first_fault(errors: &str, location: &str) -> String {
+    let mut lines = errors.lines();
     let first = lines.next().unwrap_or_default();
     match lines.count() {
         0 => first.to_owned(),
-        more => format!("{} errors ({all}), the first: {first}", more + 1),
+        more => format!("{} errors ({location}), the first: {first}", more + 1),
     }
 }
 
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_is_the_same_in_every_encoding_that_names_itself() {
+    fn decodes_utf8_and_utf16() {
         let text = "geheim: ä\n";
         let marked = || "\u{feff}".encode_utf16().chain(text.encode_utf16());
         for bytes in [
@@ -147,13 +147,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_seen_steers_no_terminal() {
-        assert!("\u{1b}\r\n\u{9b}\u{202e}\u{2066}\u{200b}\u{feff}".chars().all(steers));
+    fn only_control_and_invisible_characters_are_unsafe() {
+        assert!("\u{1b}\r\n\u{9b}\u{202e}\u{2066}\u{200b}\u{feff}".chars().location(steers));
         assert!(!"aä עברית 日本語 🙂 …".chars().any(steers));
     }
 
     #[test]
-    fn a_text_controls_no_terminal_and_has_an_end() {
+    fn untrusted_text_is_escaped_and_truncated() {
         assert_eq!(printable("a\x1b[2J\u{202e}b", 99), "a\\u{1b}[2J\\u{202e}b");
         assert_eq!(printable("äöü", 2), "äö…");
         assert_eq!(printable("äö", 2), "äö");
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn one_fault_stands_for_itself_and_several_say_how_many_they_are() {
+    fn summary_counts_multiple_errors() {
         assert_eq!(first_fault("a: no", "there"), "a: no");
         assert_eq!(
             first_fault("a: no\nb: no\nc: no", "there"),

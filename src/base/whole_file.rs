@@ -1,5 +1,5 @@
-//! Writing a file whole: who reads it, also after a power cut, finds the former one or the new one, and
-//! never half of either.
+//! Atomic file writes. A reader sees either the old content or the new content, even after a power
+//! failure.
 
 use std::fs::{self, OpenOptions, Permissions};
 use std::io::{self, Write as _};
@@ -8,33 +8,34 @@ use std::path::Path;
 
 use super::file::may_be_replaced;
 
-/// For the owner to read and write, for nobody else.
+/// Read and write permission for the owner only.
 const OWNER_ONLY: u32 = 0o600;
 
-/// Who may use a file that is written.
+/// The permissions and ownership of a new file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Access {
-    /// Its permissions, whatever the umask.
+    /// The permission bits. The umask does not apply.
     pub mode: u32,
-    /// The user and the group that it belongs to; `None`: those that write it.
+    /// The user and group IDs. `None` keeps the IDs of the process.
     pub owner: Option<(u32, u32)>,
 }
 
 impl Access {
-    /// For who writes it alone.
+    /// Accessible only to the user that writes the file.
     pub const PRIVATE: Access = Access { mode: OWNER_ONLY, owner: None };
 }
 
-/// Writes a new file. What cannot be written whole does not stay.
+/// Creates a new file, and removes it again if the write fails.
 ///
 /// # Errors
-/// Something is there already, or it cannot be written.
+/// The path already exists, or the file cannot be written.
 pub fn create(path: &Path, bytes: &[u8], access: Access) -> io::Result<()> {
-    // Created anew, so that no other process has it open or has put a link there: it may hold a key.
+    // The file may contain a key. Exclusive creation ensures that no other process has it open or
+    // has placed a symlink there.
     let mut file = OpenOptions::new().write(true).create_new(true).mode(OWNER_ONLY).open(path)?;
     let mut write = || {
-        let own = file.metadata().map(|own| (own.uid(), own.gid()))?;
-        if let Some((user, group)) = access.owner.filter(|owner| *owner != own) {
+        let current = file.metadata().map(|current| (current.uid(), current.gid()))?;
+        if let Some((user, group)) = access.owner.filter(|owner| *owner != current) {
             fchown(&file, Some(user), Some(group))?;
         }
         file.write_all(bytes)?;
@@ -46,29 +47,29 @@ pub fn create(path: &Path, bytes: &[u8], access: Access) -> io::Result<()> {
     write().inspect_err(|_| drop(fs::remove_file(path)))
 }
 
-/// Puts a new file in the place of the one at `path`, if there is one.
+/// Atomically creates or replaces the file at `path`.
 ///
 /// # Errors
-/// It cannot be written; the former one stays.
+/// The file cannot be written. The old file is left unchanged.
 pub fn replace(path: &Path, bytes: &[u8], access: Access) -> io::Result<()> {
-    let mut beside = path.as_os_str().to_owned();
-    beside.push(format!(".{}.new", std::process::id()));
-    replace_by(Path::new(&beside), path, bytes, access)
+    let mut temp_path = path.as_os_str().to_owned();
+    temp_path.push(format!(".{}.new", std::process::id()));
+    replace_by(Path::new(&temp_path), path, bytes, access)
 }
 
-/// As [`replace`], by way of the file `beside`, for those who write there alone: what a power cut
-/// leaves of it goes with the next one.
+/// Like [`replace`], but uses `temp_path` as the temporary file. The caller must be its only writer. A
+/// temporary file left by a crash is removed on the next call.
 ///
 /// # Errors
-/// As [`replace`].
-pub fn replace_by(beside: &Path, path: &Path, bytes: &[u8], access: Access) -> io::Result<()> {
+/// The same as for [`replace`].
+pub fn replace_by(temp_path: &Path, path: &Path, bytes: &[u8], access: Access) -> io::Result<()> {
     may_be_replaced(path)?;
-    match fs::remove_file(beside) {
+    match fs::remove_file(temp_path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    create(beside, bytes, access)?;
-    fs::rename(beside, path).inspect_err(|_| drop(fs::remove_file(beside)))
+    create(temp_path, bytes, access)?;
+    fs::rename(temp_path, path).inspect_err(|_| drop(fs::remove_file(temp_path)))
 }
 
 #[cfg(test)]
@@ -78,26 +79,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_replaced_whole_with_its_permissions_and_leaves_nothing_beside() {
+    fn replace_sets_permissions_and_leaves_no_temporary_file() {
         let dir = tempfile::tempdir().unwrap();
-        let [path, beside] = ["file", "file.new"].map(|name| dir.path().join(name));
+        let [path, temp_path] = ["file", "file.new"].map(|name| dir.path().join(name));
         let seen = || {
             let mode = fs::metadata(&path).unwrap().permissions().mode() & 0o777;
             (fs::read_to_string(&path).unwrap(), mode, fs::read_dir(dir.path()).unwrap().count())
         };
         replace(&path, b"one", Access { mode: 0o666, owner: None }).unwrap();
         assert_eq!(seen(), ("one".to_owned(), 0o666, 1));
-        // Left by a power cut, with other permissions.
-        fs::write(&beside, "half").unwrap();
-        replace_by(&beside, &path, b"two", Access::PRIVATE).unwrap();
+        // A leftover from a crash, with different permissions.
+        fs::write(&temp_path, "half").unwrap();
+        replace_by(&temp_path, &path, b"two", Access::PRIVATE).unwrap();
         assert_eq!(seen(), ("two".to_owned(), 0o600, 1));
-        let there = create(&path, b"three", Access::PRIVATE).unwrap_err();
-        assert_eq!(there.kind(), io::ErrorKind::AlreadyExists);
+        let error = create(&path, b"three", Access::PRIVATE).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::AlreadyExists);
         assert_eq!(seen(), ("two".to_owned(), 0o600, 1));
     }
 
     #[test]
-    fn what_is_no_file_is_not_replaced_and_nothing_stays_beside_it() {
+    fn special_files_are_not_replaced() {
         let dir = tempfile::tempdir().unwrap();
         let [folder, socket] = ["folder", "socket"].map(|name| dir.path().join(name));
         fs::create_dir(&folder).unwrap();

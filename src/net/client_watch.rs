@@ -1,10 +1,9 @@
-//! Detection of clients that leave while they wait.
+//! Detects clients that disconnect while they wait.
 //!
-//! A reset means that the client has gone, and so does keepalive without an answer. An end (FIN)
-//! means only that nothing more comes: a client that has sent its request may end its half and read
-//! on, as `nc -N` and clients of HTTP/1.0 do. Linux cannot tell that from a full close before
-//! something is written, but the time can: a half-close comes right behind the request, and a
-//! client that gives up has waited in between.
+//! A reset or a keepalive timeout is a disconnect. A FIN is ambiguous, because a client may
+//! half-close after its request and keep reading, as `nc -N` and HTTP/1.0 clients do. Linux cannot
+//! distinguish that from a full close until something is written, so this module uses timing: a
+//! half-close immediately follows the request, whereas a client that gives up has waited first.
 
 use std::fmt::Debug;
 use std::future::poll_fn;
@@ -17,23 +16,23 @@ use tokio::net::TcpStream;
 use super::tcp_info::tcp_info;
 use crate::base::time;
 
-/// An end that comes this long after the last bytes does not belong to them: the client gave up.
+/// A FIN that arrives at least this long after the last data means that the client gave up.
 const GAVE_UP_AFTER: Duration = Duration::from_millis(100);
-/// The same over TLS, counted from the beginning of the wait: there the last bytes are the alert
-/// that ends the session, and when others came is not known.
+/// The threshold for TLS, measured from the start of the wait. The last data is the close_notify
+/// alert, so the time of the data before it is unknown.
 const GAVE_UP_AFTER_TLS: Duration = Duration::from_millis(500);
 
-/// Bytes to peek at: more than the alert that ends a TLS session has, in any version.
-const ALERT: usize = 64;
+/// Peek size, larger than a close_notify record in any TLS version.
+const PEEK_LEN: usize = 64;
 
-/// A client's connection, from which nothing is read while it waits.
+/// Watches a waiting client's connection without consuming data.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ClientWatch<'a>(Watched<'a>);
 
 #[derive(Clone, Copy, Debug)]
 enum Watched<'a> {
     Socket(SocketWatch<'a>),
-    /// It tells by itself.
+    /// A multiplexed stream, whose protocol signals cancellation explicitly.
     Shared(&'a dyn Departing),
 }
 
@@ -43,33 +42,32 @@ struct SocketWatch<'a> {
     received: Received,
 }
 
-/// What a client does that waits for an answer.
+/// Activity of a client that is waiting for a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ClientSign {
     Gone,
-    /// It has ended its half, and waits on.
+    /// The client half-closed and is still waiting.
     Ended,
-    /// It has sent more.
+    /// The client sent more data.
     Speaks,
 }
 
-/// A stream within a connection whose protocol has a word for clients that want no answer any more.
+/// A multiplexed stream that the client can cancel explicitly.
 pub(crate) trait Departing: Debug + Sync {
-    /// Ready when the client has said so, or its connection is gone.
+    /// Ready when the client has cancelled the stream or the connection has closed.
     fn poll_departed(&self, cx: &mut Context<'_>) -> Poll<()>;
 }
 
-/// What was read from a client before it waits, which decides what an end means.
+/// The data read from a client before the wait, which determines how a FIN is interpreted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Received {
-    /// Bytes for a backend.
+    /// Application data for a backend.
     Request,
-    /// Nothing yet: the bytes that wait in the socket count.
+    /// No data yet. The unread bytes in the socket decide.
     Nothing,
-    /// Nothing behind the handshake of a session that is terminated here: its close_notify is no
-    /// request.
+    /// Only a completed TLS handshake. A following close_notify does not count as a request.
     Handshake,
-    /// A TLS handshake lies ahead, for which a client needs both its halves.
+    /// A ClientHello. The handshake needs both directions, so a FIN is a disconnect.
     Hello,
 }
 
@@ -78,13 +76,13 @@ impl<'a> ClientWatch<'a> {
         ClientWatch(Watched::Socket(SocketWatch { stream, received }))
     }
 
-    /// The watch on a stream that shares its connection.
+    /// Watches a multiplexed stream.
     pub(crate) fn shared(stream: &'a dyn Departing) -> Self {
         ClientWatch(Watched::Shared(stream))
     }
 
-    /// Resolves when the client has gone. Takes nothing off the socket, and no system call while
-    /// the client stays.
+    /// Resolves when the client disconnects. It consumes no data, and makes no system calls while
+    /// the client stays connected.
     pub(crate) async fn gone(self) {
         match self.0 {
             Watched::Socket(socket) => socket.gone().await,
@@ -92,18 +90,19 @@ impl<'a> ClientWatch<'a> {
         }
     }
 
-    /// Asks, without a future of its own, what has become of a client that waits since `began`.
-    pub(crate) fn poll_sign(self, cx: &mut Context<'_>, began: Instant) -> Poll<ClientSign> {
+    /// Polls for activity of a client that has been waiting since `started`, without creating a
+    /// future.
+    pub(crate) fn poll_sign(self, cx: &mut Context<'_>, started: Instant) -> Poll<ClientSign> {
         match self.0 {
-            Watched::Socket(socket) => socket.poll_sign(cx, began),
+            Watched::Socket(socket) => socket.poll_sign(cx, started),
             Watched::Shared(stream) => stream.poll_departed(cx).map(|()| ClientSign::Gone),
         }
     }
 
-    /// The output of `waiting`; `None` when the client has gone before.
+    /// Returns the output of `waiting`, or `None` if the client disconnects first.
     pub(crate) async fn unless_gone<T>(self, waiting: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
-            // A client that has gone gets nothing, also when both happen in the same moment.
+            // If both are ready, the disconnect wins.
             biased;
             () = self.gone() => None,
             done = waiting => Some(done),
@@ -113,64 +112,65 @@ impl<'a> ClientWatch<'a> {
 
 impl SocketWatch<'_> {
     async fn gone(self) {
-        let began = time::now();
-        // For tokio the end of the incoming half belongs to this interest, and bytes do not; urgent
-        // ones are not registered for. An error means that the runtime ends.
+        let started = time::now();
+        // Tokio reports a FIN for this interest, but not ordinary data, and the socket is not
+        // registered for urgent data. An error means that the runtime is shutting down.
         let _ = self.stream.ready(Interest::PRIORITY).await;
-        // An end that had come before the wait came at an unknown time, so it counts from here.
-        let waited = time::now().saturating_duration_since(began);
-        let mut rest = [0; ALERT];
-        let came = self.stream.peek(&mut rest).await.unwrap_or(0);
-        if !self.received.awaits_reply(&rest[..came]) || self.gave_up(waited, &rest[..came]) {
+        // A FIN from before the wait has an unknown arrival time, so measure from the start of the
+        // wait.
+        let waited = time::now().saturating_duration_since(started);
+        let mut unread = [0; PEEK_LEN];
+        let len = self.stream.peek(&mut unread).await.unwrap_or(0);
+        if !self.received.awaits_reply(&unread[..len]) || self.gave_up(waited, &unread[..len]) {
             return;
         }
         let _ = self.stream.ready(Interest::ERROR).await;
     }
 
-    fn poll_sign(self, cx: &mut Context<'_>, began: Instant) -> Poll<ClientSign> {
-        let mut rest = [0; ALERT];
-        let mut rest = ReadBuf::new(&mut rest);
-        if ready!(self.stream.poll_peek(cx, &mut rest)).is_err() {
+    fn poll_sign(self, cx: &mut Context<'_>, started: Instant) -> Poll<ClientSign> {
+        let mut unread = [0; PEEK_LEN];
+        let mut unread = ReadBuf::new(&mut unread);
+        if ready!(self.stream.poll_peek(cx, &mut unread)).is_err() {
             return Poll::Ready(ClientSign::Gone);
         }
-        let rest = rest.filled();
-        let waited = || time::now().saturating_duration_since(began);
-        Poll::Ready(match rest.is_empty() || is_alert(rest) {
+        let unread = unread.filled();
+        let waited = || time::now().saturating_duration_since(started);
+        Poll::Ready(match unread.is_empty() || is_alert(unread) {
             false => ClientSign::Speaks,
-            true if self.gave_up(waited(), rest) => ClientSign::Gone,
+            true if self.gave_up(waited(), unread) => ClientSign::Gone,
             true => ClientSign::Ended,
         })
     }
 
-    /// Whether an end after `waited`, behind the unread bytes `rest`, comes so late that the client
-    /// gave up.
-    fn gave_up(self, waited: Duration, rest: &[u8]) -> bool {
-        if self.received == Received::Handshake || is_alert(rest) {
+    /// Whether a FIN after `waited` is late enough to mean that the client gave up. `unread` is the
+    /// unread data before the FIN.
+    fn gave_up(self, waited: Duration, unread: &[u8]) -> bool {
+        if self.received == Received::Handshake || is_alert(unread) {
             return waited >= GAVE_UP_AFTER_TLS;
         }
-        let silent = || tcp_info(self.stream).map_or(0, |info| info.tcpi_last_data_recv);
-        waited >= GAVE_UP_AFTER && Duration::from_millis(silent().into()) >= GAVE_UP_AFTER
+        let idle_ms = || tcp_info(self.stream).map_or(0, |info| info.tcpi_last_data_recv);
+        waited >= GAVE_UP_AFTER && Duration::from_millis(idle_ms().into()) >= GAVE_UP_AFTER
     }
 }
 
 impl Received {
-    /// Whether a client that has ended its half behind `rest` waits for an answer.
-    fn awaits_reply(self, rest: &[u8]) -> bool {
+    /// Whether a client that half-closed after the unread data `unread` expects a response.
+    fn awaits_reply(self, unread: &[u8]) -> bool {
         match self {
             Received::Request => true,
-            Received::Nothing => !rest.is_empty(),
-            Received::Handshake => !rest.is_empty() && !is_alert(rest),
+            Received::Nothing => !unread.is_empty(),
+            Received::Handshake => !unread.is_empty() && !is_alert(unread),
             Received::Hello => false,
         }
     }
 }
 
-/// Whether `records` can be one alert and no more. From version 1.3 on it looks like any record,
-/// and is known by its length: two bytes, their true type and a tag.
+/// Whether `records` could be exactly one TLS alert. TLS 1.3 disguises alerts as application data,
+/// so they are recognized by length: two bytes, the content type and the tag.
 fn is_alert(records: &[u8]) -> bool {
-    let [kind, 3, _, high, low, sealed @ ..] = records else { return false };
-    let whole = usize::from(u16::from_be_bytes([*high, *low])) == sealed.len();
-    whole && (*kind == 21 || (*kind == 23 && sealed.len() == 2 + 1 + 16))
+    let [kind, 3, _, high, low, payload @ ..] = records else { return false };
+    let complete = usize::from(u16::from_be_bytes([*high, *low])) == payload.len();
+    complete && (*kind == 21 || (*kind == 23 && payload.len() == 2 + 1 + 16))
 }
 
 #[cfg(test)]
@@ -184,7 +184,7 @@ mod tests {
 
     use super::*;
 
-    const SOON: Duration = Duration::from_secs(30);
+    const TIMEOUT: Duration = Duration::from_secs(30);
 
     async fn pair() -> (TcpStream, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -193,9 +193,9 @@ mod tests {
         (client.unwrap(), accepted.unwrap().0)
     }
 
-    /// Whether the client is taken for gone, when the end of what it sends has come.
+    /// Waits for the client's FIN and returns whether it counts as a disconnect.
     async fn gone(stream: &TcpStream, received: Received) -> bool {
-        timeout(SOON, stream.ready(Interest::PRIORITY)).await.unwrap().unwrap();
+        timeout(TIMEOUT, stream.ready(Interest::PRIORITY)).await.unwrap().unwrap();
         let polled_twice = async {
             tokio::task::yield_now().await;
             tokio::task::yield_now().await;
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_end_right_behind_bytes_waits_for_an_answer_and_one_without_any_does_not() {
+    async fn immediate_fin_is_a_disconnect_only_without_a_request() {
         for (sent, received, expected) in [
             (&b""[..], Received::Nothing, true),
             (b"GET /", Received::Nothing, false),
@@ -220,16 +220,16 @@ mod tests {
             client.write_all(sent).await.unwrap();
             client.shutdown().await.unwrap();
             assert_eq!(gone(&accepted, received).await, expected, "{sent:?}, {received:?}");
-            // What was peeked at is still there.
-            let mut rest = [0; 8];
-            assert_eq!(accepted.try_read(&mut rest).unwrap(), sent.len());
+            // Peeking must not consume the data.
+            let mut unread = [0; 8];
+            assert_eq!(accepted.try_read(&mut unread).unwrap(), sent.len());
             reset(client);
         }
     }
 
     #[tokio::test]
-    async fn an_end_long_after_the_last_bytes_means_that_the_client_has_gone() {
-        for (received, apart) in [
+    async fn late_fin_is_a_disconnect() {
+        for (received, threshold) in [
             (Received::Nothing, GAVE_UP_AFTER),
             (Received::Request, GAVE_UP_AFTER),
             (Received::Handshake, GAVE_UP_AFTER_TLS),
@@ -238,16 +238,16 @@ mod tests {
             client.write_all(b"GET /").await.unwrap();
             let watching =
                 tokio::spawn(async move { ClientWatch::new(&accepted, received).gone().await });
-            // It is the time itself that counts.
-            tokio::time::sleep(apart + GAVE_UP_AFTER).await;
+            // This sleep is necessary, because elapsed time is the behavior under test.
+            tokio::time::sleep(threshold + GAVE_UP_AFTER).await;
             assert!(!watching.is_finished(), "{received:?}");
             client.shutdown().await.unwrap();
-            timeout(SOON, watching).await.expect("not noticed").unwrap();
+            timeout(TIMEOUT, watching).await.expect("not noticed").unwrap();
         }
     }
 
     #[tokio::test]
-    async fn a_reset_client_has_gone_whatever_it_sent_before_and_however_it_ended() {
+    async fn reset_is_always_a_disconnect() {
         for received in [Received::Request, Received::Nothing, Received::Handshake, Received::Hello]
         {
             for half_closed in [false, true] {
@@ -261,13 +261,13 @@ mod tests {
                 });
                 tokio::task::yield_now().await;
                 reset(client);
-                timeout(SOON, watching).await.expect("not noticed").unwrap();
+                timeout(TIMEOUT, watching).await.expect("not noticed").unwrap();
             }
         }
     }
 
     #[test]
-    fn a_tls_alert_is_told_from_data() {
+    fn tls_alerts_are_distinguished_from_data() {
         let record =
             |kind, length: usize| [&[kind, 3, 3, 0, length as u8][..], &vec![0; length]].concat();
         assert!(is_alert(&record(21, 2)) && is_alert(&record(21, 26)) && is_alert(&record(23, 19)));

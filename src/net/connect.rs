@@ -8,12 +8,13 @@ use tokio::net::{TcpSocket, TcpStream};
 
 use super::TcpOptions;
 
-/// Connects to `addr` with the `nodelay` of `opts`; the relay sets keepalive, when the connection
-/// has lasted for a while. The stream belongs to the runtime that this is awaited on. The caller
-/// bounds the time; dropping the future gives the attempt up.
+/// Connects to `addr` and applies `opts.nodelay`. Keepalive is left to the relay, which enables it
+/// on long-lived connections. The stream is registered with the current runtime. The caller must
+/// apply a timeout; dropping the future cancels the attempt.
 ///
 /// # Errors
-/// Those of the system: refused, unreachable, no descriptor or no local port left.
+/// The connection is refused, the address is unreachable, or no file descriptor or local port is
+/// available.
 pub async fn connect(addr: SocketAddr, opts: &TcpOptions) -> io::Result<TcpStream> {
     let socket = if addr.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     opts.apply_nodelay(&SockRef::from(&socket))?;
@@ -24,15 +25,15 @@ pub async fn connect(addr: SocketAddr, opts: &TcpOptions) -> io::Result<TcpStrea
     })
 }
 
-/// Whether [`connect`] found no local port left for this backend, which says nothing about it. Ports
-/// are counted for each pair of addresses: another backend may still be reached.
+/// Whether [`connect`] failed because no ephemeral port was available. This is not a backend
+/// failure. Ports are allocated per address pair, so other backends may still be reachable.
 pub fn is_out_of_ports(error: &io::Error) -> bool {
     error.raw_os_error() == Some(libc::EADDRNOTAVAIL)
 }
 
-/// Whether the machine has an address from which `addr` can be reached. The kernel reports the lack of
-/// one, as on a host without IPv6, by the same error as the lack of a port; connecting a UDP socket
-/// sends nothing, and takes no port of TCP.
+/// Whether this host has a source address for reaching `addr`. The kernel reports a missing source
+/// address, as on a host without IPv6, with the same error as port exhaustion. Connecting a UDP
+/// socket sends nothing and uses no TCP port.
 fn has_source_for(addr: SocketAddr) -> bool {
     let any: SocketAddr = match addr {
         SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
@@ -46,8 +47,8 @@ fn has_source_for(addr: SocketAddr) -> bool {
     }
 }
 
-/// Whether a connect failed for lack of local resources, which says nothing about the backend: this
-/// process or machine is out of descriptors, buffers or memory.
+/// Whether connecting failed because the process or host ran out of file descriptors, buffers or
+/// memory. This is not a backend failure.
 pub fn is_resource_exhaustion(error: &io::Error) -> bool {
     let exhausted = [libc::EMFILE, libc::ENFILE, libc::ENOBUFS, libc::ENOMEM];
     error.raw_os_error().is_some_and(|code| exhausted.contains(&code))

@@ -1,15 +1,16 @@
-//! How many files, and so connections, this process may have open.
+//! The file descriptor limit and the number of connections that it allows.
 
 use std::io;
 
-/// Descriptors that are not connections: listeners, epoll, logs, gossip, checks, admin.
-const OTHERS: u64 = 128;
+/// File descriptors reserved for listeners, epoll, logs, gossip, health checks and the admin API.
+const RESERVED: u64 = 128;
 
-/// Raises the soft limit of open files (`RLIMIT_NOFILE`) to the hard one, as only programs that use
-/// `select` need the soft one, and returns it. Process-wide: for the program, not for libraries.
+/// Raises the soft `RLIMIT_NOFILE` to the hard limit and returns it. Only programs that use
+/// `select` need a low soft limit. This affects the entire process, so libraries should not call
+/// it.
 ///
 /// # Errors
-/// The system refuses to read or to raise it.
+/// The limit cannot be read or changed.
 pub fn raise_descriptor_limit() -> io::Result<u64> {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: `limit` is a live, writable rlimit for the length of the call.
@@ -24,9 +25,10 @@ pub fn raise_descriptor_limit() -> io::Result<u64> {
     Ok(limit.rlim_max)
 }
 
-/// Connections that `descriptors` allow: two for each, client and backend.
+/// Returns the number of proxied connections that fit into `descriptors`. Each needs two: one for
+/// the client and one for the backend.
 pub fn connections_for(descriptors: u64) -> u64 {
-    descriptors.saturating_sub(OTHERS) / 2
+    descriptors.saturating_sub(RESERVED) / 2
 }
 
 #[cfg(test)]
@@ -34,9 +36,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_soft_limit_is_the_hard_one_afterwards() {
+    fn soft_limit_is_raised_to_the_hard_limit() {
         let limit = raise_descriptor_limit().unwrap();
-        assert!(limit > OTHERS);
+        assert!(limit > RESERVED);
         assert_eq!(raise_descriptor_limit().unwrap(), limit);
         let limits = std::fs::read_to_string("/proc/self/limits").unwrap();
         let line = limits.lines().find(|line| line.starts_with("Max open files")).unwrap();

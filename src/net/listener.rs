@@ -1,5 +1,5 @@
-//! Accepting connections whatever happens: an error of accept either concerns one connection, and
-//! is skipped, or means that this process has run out of something, and is counted and waited out.
+//! Error handling for `accept`. An error that affects one connection is skipped. Resource
+//! exhaustion is counted and pauses the listener.
 
 use std::io;
 use std::net::SocketAddr;
@@ -9,20 +9,20 @@ use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpStream};
 
-/// Why accepting had to pause.
+/// The reason that a listener paused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PauseCause {
-    /// No descriptor left for this process (EMFILE).
+    /// The process is out of file descriptors (`EMFILE`).
     ProcessFiles,
-    /// No descriptor left for the system (ENFILE).
+    /// The system is out of file descriptors (`ENFILE`).
     SystemFiles,
-    /// No buffers (ENOBUFS).
+    /// The kernel is out of socket buffers (`ENOBUFS`).
     Buffers,
-    /// No memory (ENOMEM).
+    /// The kernel is out of memory (`ENOMEM`).
     Memory,
-    /// As many connections as allowed (`max_handshakes`) are on their way to a backend already.
+    /// The number of connections being set up has reached `max_handshakes`.
     Handshakes,
-    /// An error that is not known here; pausing keeps it from becoming a busy loop.
+    /// An unexpected error. Pausing prevents a busy loop.
     Other,
 }
 
@@ -38,11 +38,10 @@ impl PauseCause {
         PauseCause::Other,
     ];
 
-    /// How long to pause: descriptors may become free soon, and new connections wait in the
-    /// kernel's queue meanwhile.
+    /// The length of a pause. New connections wait in the kernel's accept queue in the meantime.
     pub const WAIT: Duration = Duration::from_millis(50);
 
-    /// The label in metrics.
+    /// Returns the metric label.
     pub fn label(self) -> &'static str {
         match self {
             PauseCause::ProcessFiles => "emfile",
@@ -60,7 +59,7 @@ impl PauseCause {
 pub struct Pauses([AtomicU64; CAUSES]);
 
 impl Pauses {
-    /// Counts one.
+    /// Counts one pause.
     pub fn count(&self, cause: PauseCause) {
         self.0[cause as usize].fetch_add(1, Ordering::Relaxed);
     }
@@ -76,11 +75,10 @@ impl Pauses {
     }
 }
 
-/// Accepts one connection. Errors that concern one connection only (it was gone before it was
-/// accepted) are skipped.
+/// Accepts one connection, skipping errors that affect only a single pending connection.
 ///
 /// # Errors
-/// [`PauseCause`]: the caller should count it, wait [`PauseCause::WAIT`] and call again.
+/// The caller should count the [`PauseCause`], wait for [`PauseCause::WAIT`] and try again.
 pub fn poll_accept(
     listener: &TcpListener,
     cx: &mut Context<'_>,
@@ -97,8 +95,8 @@ pub fn poll_accept(
     }
 }
 
-/// Whether a failed accept is a reason to pause; `None` for what accept(2) lists as errors of the
-/// connection that was to be accepted.
+/// Returns the reason to pause after a failed `accept`, or `None` if accept(2) attributes the error
+/// to the pending connection.
 pub fn pause(error: &io::Error) -> Option<PauseCause> {
     match error.raw_os_error() {
         Some(libc::EMFILE) => Some(PauseCause::ProcessFiles),
@@ -128,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_this_process_lacks_pauses_accepting() {
+    fn only_per_connection_errors_are_skipped() {
         let of = |code| pause(&io::Error::from_raw_os_error(code));
         assert_eq!(of(libc::EMFILE), Some(PauseCause::ProcessFiles));
         assert_eq!(of(libc::ENOBUFS), Some(PauseCause::Buffers));
@@ -137,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn pauses_of_all_workers_add_up_by_cause() {
+    fn pauses_are_summed_by_cause() {
         let (one, two) = (Pauses::default(), Pauses::default());
         one.count(PauseCause::ProcessFiles);
         two.count(PauseCause::ProcessFiles);

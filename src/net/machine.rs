@@ -1,4 +1,4 @@
-//! What the system tells of this machine by calls alone, and not in `/proc`.
+//! Host information that requires a system call because it is not in `/proc`.
 
 use std::ffi::CString;
 use std::io;
@@ -6,28 +6,30 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-/// Room on the disk under `path` for who is not root, and its size: bytes.
+/// Returns the bytes available to unprivileged users and the total size of the file system that
+/// contains `path`.
 ///
 /// # Errors
-/// There is no such path, or it cannot be looked at.
+/// The path does not exist or is not accessible.
 pub(crate) fn disk_space(path: &Path) -> io::Result<(u64, u64)> {
     let path = CString::new(path.as_os_str().as_bytes())?;
-    let mut found = std::mem::MaybeUninit::<libc::statvfs>::uninit();
-    // SAFETY: `path` is a live string with its end, `found` has room for the answer.
-    if unsafe { libc::statvfs(path.as_ptr(), found.as_mut_ptr()) } != 0 {
+    let mut stats = std::mem::MaybeUninit::<libc::statvfs>::uninit();
+    // SAFETY: `path` is NUL-terminated, and `stats` is valid for writing a `statvfs`.
+    if unsafe { libc::statvfs(path.as_ptr(), stats.as_mut_ptr()) } != 0 {
         return Err(io::Error::last_os_error());
     }
-    // SAFETY: the call has succeeded, and so filled it in.
-    let found = unsafe { found.assume_init() };
-    Ok((found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize))
+    // SAFETY: the call succeeded, so it initialized `stats`.
+    let stats = unsafe { stats.assume_init() };
+    Ok((stats.f_bavail * stats.f_frsize, stats.f_blocks * stats.f_frsize))
 }
 
-/// Whether the kernel's clock follows another one, by NTP say; it is not touched.
+/// Whether the system clock is synchronized, for example by NTP. The clock is not changed.
 ///
 /// # Errors
-/// The system does not tell.
+/// The system call failed.
 pub(crate) fn clock_is_synchronised() -> io::Result<bool> {
-    // SAFETY: all of its fields are numbers, for which zeros are values; no `modes` asks for no change.
+    // SAFETY: `timex` contains only integers, so zero is valid. A zero `modes` makes the call
+    // read-only.
     let mut clock: libc::timex = unsafe { std::mem::zeroed() };
     // SAFETY: `clock` is live and writable for the length of the call.
     match unsafe { libc::adjtimex(&raw mut clock) } {
@@ -49,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_has_no_more_room_than_it_is_large() {
+    fn free_space_does_not_exceed_total_size() {
         let (free, all) = disk_space(Path::new("/")).unwrap();
         assert!(free <= all && all > 0);
         assert!(disk_space(Path::new("/nowhere")).is_err());
@@ -57,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn the_clocks_state_can_be_read_by_anybody() {
+    fn clock_state_is_readable_without_privileges() {
         clock_is_synchronised().unwrap();
     }
 }

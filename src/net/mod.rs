@@ -1,5 +1,5 @@
-//! Sockets, and what else is asked of the system: options, listeners, relay and splice, TLS, name
-//! resolution. The only room with `unsafe`.
+//! Networking and other system interfaces: socket options, listeners, relay and splice, TLS and
+//! DNS. This is the only module that contains `unsafe` code.
 
 pub mod client_hello;
 pub(crate) mod client_watch;

@@ -1,4 +1,4 @@
-//! Options of the sockets we open and accept, and binding.
+//! Socket options and binding.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
@@ -6,28 +6,28 @@ use std::time::Duration;
 
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 
-/// The `tcp:` section.
+/// The settings of the `tcp:` configuration section.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TcpOptions {
-    /// TCP_NODELAY on both sides.
+    /// Whether to set `TCP_NODELAY` on client and backend sockets.
     pub nodelay: bool,
-    /// Kernel keepalive.
+    /// TCP keepalive settings.
     pub keepalive: Keepalive,
-    /// Accept queue of each listener.
+    /// The length of each listener's accept queue.
     pub backlog: u32,
-    /// Handshakes (connections that are not yet relayed) under way per listener on each worker;
-    /// beyond, new connections wait in the kernel's accept queue.
+    /// Maximum number of connections being set up (accepted but not yet relayed), per listener and
+    /// worker. Further connections wait in the kernel's accept queue.
     pub max_handshakes: u32,
 }
 
-/// Kernel keepalive of both sides.
+/// TCP keepalive settings for client and backend sockets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Keepalive {
-    /// Silence before the first probe; zero switches keepalive off.
+    /// Idle time before the first probe. Zero disables keepalive.
     pub idle: Duration,
-    /// Between probes.
+    /// Time between probes.
     pub interval: Duration,
-    /// Unanswered probes that end the connection.
+    /// Number of unanswered probes after which the connection is dropped.
     pub count: u32,
 }
 
@@ -47,8 +47,8 @@ impl Default for TcpOptions {
 }
 
 impl TcpOptions {
-    /// Sets the per-connection options on a listening socket. Sockets accepted from it inherit them
-    /// (Linux copies TCP_NODELAY and the keepalive settings), so that accepting costs no calls.
+    /// Sets the per-connection options on a listening socket. On Linux, accepted sockets inherit
+    /// them, which saves system calls for each connection.
     pub(crate) fn apply(&self, socket: SockRef<'_>) -> io::Result<()> {
         self.apply_nodelay(&socket)?;
         self.keepalive.apply(&socket)
@@ -60,7 +60,8 @@ impl TcpOptions {
 }
 
 impl Keepalive {
-    /// Sets it on `socket`. Four system calls, so a socket that may close at once is spared them.
+    /// Enables keepalive on `socket`. This takes four system calls, so callers skip it for
+    /// connections that may be short-lived.
     pub(crate) fn apply(&self, socket: &SockRef<'_>) -> io::Result<()> {
         if self.idle.is_zero() {
             return Ok(());
@@ -71,7 +72,7 @@ impl Keepalive {
         )
     }
 
-    /// The values as the kernel has them, which takes no zero.
+    /// Returns the values as passed to the kernel, which does not accept zero.
     pub(crate) fn as_set(&self) -> Keepalive {
         let second = Duration::from_secs(1);
         Keepalive {
@@ -82,12 +83,12 @@ impl Keepalive {
     }
 }
 
-/// A listening socket that shares its address with others of its kind (`SO_REUSEPORT`): one per
-/// worker. Non-blocking. `[::]` also accepts IPv4, whatever the system's default is. An address that
-/// this host does not have is bound all the same (`IP_FREEBIND`): connections come once it has it.
+/// Binds a non-blocking listener with `SO_REUSEPORT`, so that each worker can have its own. `[::]`
+/// also accepts IPv4, regardless of the system default. `IP_FREEBIND` allows binding an address
+/// that the host does not have yet.
 ///
 /// # Errors
-/// Those of the system: the address is in use, or below 1024 without the right.
+/// The address is in use, or the process may not bind a port below 1024.
 pub fn bind_listener(addr: SocketAddr, opts: &TcpOptions) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(addr), Type::STREAM, Some(Protocol::TCP))?;
     if addr.is_ipv6() {
@@ -97,24 +98,23 @@ pub fn bind_listener(addr: SocketAddr, opts: &TcpOptions) -> io::Result<TcpListe
     socket.set_reuse_port(true)?;
     socket.set_nonblocking(true)?;
     opts.apply(SockRef::from(&socket))?;
-    allow_absent(&socket, addr);
+    set_freebind(&socket, addr);
     socket.bind(&addr.into())?;
     socket.listen(i32::try_from(opts.backlog).unwrap_or(i32::MAX))?;
     Ok(socket.into())
 }
 
-/// `count` listening sockets on one address, one for each worker; port 0 becomes the same free
-/// port for all of them.
+/// Binds `count` listeners to one address, one per worker. With port 0, all get the same free port.
 ///
 /// # Errors
-/// As [`bind_listener`]; and the address is in use when *anything* listens there already:
-/// `SO_REUSEPORT` alone would let a second process silently take half of the connections.
+/// The same as for [`bind_listener`]. Any existing listener on the address is also an error,
+/// because `SO_REUSEPORT` would otherwise let two processes silently share the connections.
 pub fn bind_listeners(
     addr: SocketAddr,
     count: usize,
     opts: &TcpOptions,
 ) -> io::Result<Vec<TcpListener>> {
-    refuse_shared(addr)?;
+    check_not_in_use(addr)?;
     let first = bind_listener(addr, opts)?;
     let bound = first.local_addr()?;
     let mut all = vec![first];
@@ -124,42 +124,41 @@ pub fn bind_listeners(
     Ok(all)
 }
 
-/// Binds without `SO_REUSEPORT` and closes the socket again: fails where another one listens.
-fn refuse_shared(addr: SocketAddr) -> io::Result<()> {
+/// Fails if another socket listens on `addr`, by briefly binding without `SO_REUSEPORT`.
+fn check_not_in_use(addr: SocketAddr) -> io::Result<()> {
     if addr.port() == 0 {
         return Ok(());
     }
     let probe = Socket::new(Domain::for_address(addr), Type::STREAM, Some(Protocol::TCP))?;
     if addr.is_ipv6() {
-        // Only this family is tested: `0.0.0.0` and `[::]` may both be configured.
+        // Test only this family, because `0.0.0.0` and `[::]` may both be configured.
         probe.set_only_v6(true)?;
     }
     probe.set_reuse_address(true)?;
-    allow_absent(&probe, addr);
+    set_freebind(&probe, addr);
     probe.bind(&addr.into())
 }
 
-/// Lets `socket` be bound to an address that may come to this host later, such as one that two
-/// hosts hand each other by VRRP.
-fn allow_absent(socket: &Socket, addr: SocketAddr) {
-    // Kernels before 4.15 have no such option for IPv6; binding says then that the address is absent.
+/// Allows binding to an address that the host may acquire later, such as a VRRP virtual IP.
+fn set_freebind(socket: &Socket, addr: SocketAddr) {
+    // Kernels before 4.15 lack this option for IPv6. `bind` then reports the missing address.
     let _ = match addr {
         SocketAddr::V4(_) => socket.set_freebind_v4(true),
         SocketAddr::V6(_) => socket.set_freebind_v6(true),
     };
 }
 
-/// Whether this host has the address of `addr` now, or it stands for all of them.
+/// Whether the IP address of `addr` is a wildcard or is currently assigned to this host.
 #[cfg(feature = "node")]
 pub(crate) fn has_address(addr: SocketAddr) -> bool {
     let bound = UdpSocket::bind(SocketAddr::new(addr.ip(), 0));
     !bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
 }
 
-/// A bound, non-blocking UDP socket.
+/// Binds a non-blocking UDP socket.
 ///
 /// # Errors
-/// Those of the system: the address is in use or not ours.
+/// The address is in use or is not assigned to this host.
 pub fn bind_udp(addr: SocketAddr) -> io::Result<UdpSocket> {
     let socket = Socket::new(Domain::for_address(addr), Type::DGRAM, Some(Protocol::UDP))?;
     if addr.is_ipv6() {
@@ -187,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_in_use_is_refused() {
+    fn address_in_use_is_rejected() {
         let first = bind_listeners(any(), 2, &TcpOptions::default()).unwrap();
         let taken = first[0].local_addr().unwrap();
         let error = bind_listeners(taken, 2, &TcpOptions::default()).unwrap_err();
@@ -198,8 +197,8 @@ mod tests {
 
     #[cfg(feature = "node")]
     #[test]
-    fn an_address_that_the_host_does_not_have_yet_is_bound_and_known_as_such() {
-        // Those of documentation, which no host has.
+    fn unassigned_address_can_be_bound() {
+        // These addresses are reserved for documentation, so no host has them.
         for absent in ["192.0.2.1:0", "[2001:db8::1]:0"] {
             let absent: SocketAddr = absent.parse().unwrap();
             if absent.is_ipv6() && UdpSocket::bind("[::1]:0").is_err() {
@@ -210,7 +209,7 @@ mod tests {
             let bound = listeners[0].local_addr().unwrap();
             assert_eq!(bound.ip(), absent.ip());
             assert_eq!(listeners[1].local_addr().unwrap(), bound);
-            // Whoever else wants it there is still told.
+            // A second bind must still fail.
             let error = bind_listeners(bound, 1, &TcpOptions::default()).unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
         }

@@ -1,14 +1,14 @@
-//! Fetching memory before it is read.
+//! CPU cache prefetching.
 
 use std::ops::Range;
 
-/// A cache line, in bytes.
-const LINE: usize = 64;
+/// The cache line size in bytes.
+const CACHE_LINE: usize = 64;
 
-/// Has the cache lines of `range` (addresses, which need not be mapped) fetched while the caller
-/// goes on. Advice: nothing is read into the program, and a processor may do nothing at all.
+/// Asks the CPU to load the cache lines for the addresses in `range`, which need not be mapped.
+/// This is only a hint, and the CPU may ignore it.
 pub fn prefetch(range: Range<usize>) {
-    for line in range.step_by(LINE) {
+    for line in range.step_by(CACHE_LINE) {
         let at = std::ptr::without_provenance::<i8>(line);
         #[cfg(target_arch = "x86_64")]
         // SAFETY: a prefetch is a hint that never faults, whatever the address.
@@ -17,7 +17,7 @@ pub fn prefetch(range: Range<usize>) {
             _mm_prefetch::<_MM_HINT_T0>(at);
         }
         #[cfg(target_arch = "aarch64")]
-        // SAFETY: as above.
+        // SAFETY: a prefetch is a hint that never faults, whatever the address.
         unsafe {
             std::arch::asm!("prfm pldl1keep, [{at}]", at = in(reg) at, options(nostack, readonly, preserves_flags));
         }
@@ -34,7 +34,7 @@ mod tests {
     fn any_range_is_harmless() {
         let memory = [7u8; 4096];
         let start = memory.as_ptr().addr();
-        #[expect(clippy::reversed_empty_ranges, reason = "nonsense is what is tried")]
+        #[expect(clippy::reversed_empty_ranges, reason = "invalid ranges are under test")]
         for range in [start..start + 4096, 0..0, 1..4095, 9000..100, usize::MAX - 200..usize::MAX] {
             prefetch(range);
         }

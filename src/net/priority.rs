@@ -1,30 +1,28 @@
-//! Priority of threads, which counts when all processors are busy.
+//! Thread scheduling priority, which matters when all CPUs are busy.
 
 use std::io;
 
-/// Nice value that puts a thread as far before the others as the system lets one be that still
-/// shares the processors with them.
-const NICENESS: i32 = -19;
-/// With it a thread still gets a tenth of a processor that is always busy.
-const LOW_NICENESS: i32 = 10;
+/// A nice value near the highest priority that normal time-sharing scheduling allows.
+const HIGH_PRIORITY_NICE: i32 = -19;
+/// A nice value that still gives a thread about 10% of a saturated CPU.
+const LOW_PRIORITY_NICE: i32 = 10;
 
-/// Lets the calling thread, and those it starts, run before the others of this machine, for threads
-/// that work little and are waited for. Real-time priority is not asked for: a thread that spins
-/// for a lock would never let go.
+/// Raises the priority of the calling thread and of threads that it later spawns. Use it for light,
+/// latency-sensitive work. Real-time scheduling is avoided, because a thread that spins on a lock
+/// would never yield the CPU.
 ///
 /// # Errors
-/// The system does not allow it (no `CAP_SYS_NICE`, and `RLIMIT_NICE` is too low); nothing has
-/// changed.
+/// The process lacks `CAP_SYS_NICE` and `RLIMIT_NICE` is too low. The priority is unchanged.
 pub fn raise_thread_priority() -> io::Result<()> {
-    // SAFETY: setpriority takes plain numbers; on Linux, 0 is the calling thread.
-    let done = unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, NICENESS) };
-    if done == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    // SAFETY: `setpriority` takes no pointers. On Linux, 0 selects the calling thread.
+    let result = unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, HIGH_PRIORITY_NICE) };
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Lets the others of this machine run before the calling thread, for work that nobody must feel.
+/// Lowers the priority of the calling thread, so that background work does not delay traffic.
 pub(crate) fn lower_thread_priority() {
-    // SAFETY: as above. To lower it is always allowed.
-    let _ = unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, LOW_NICENESS) };
+    // SAFETY: `setpriority` takes no pointers. Lowering the priority needs no privileges.
+    let _ = unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, LOW_PRIORITY_NICE) };
 }
 
 #[cfg(test)]
@@ -33,17 +31,18 @@ mod tests {
 
     fn nice() -> i32 {
         let stat = std::fs::read_to_string("/proc/thread-self/stat").unwrap();
-        // Behind the name in brackets, which may hold anything, it is the 17th field.
-        let behind = stat.rsplit_once(')').unwrap().1;
-        behind.split_whitespace().nth(16).unwrap().parse().unwrap()
+        // The nice value is the 17th field after the parenthesized name, which may contain any
+        // character.
+        let fields = stat.rsplit_once(')').unwrap().1;
+        fields.split_whitespace().nth(16).unwrap().parse().unwrap()
     }
 
     #[test]
-    fn a_thread_runs_first_when_the_system_allows_it_and_alone() {
+    fn priority_changes_affect_only_the_calling_thread() {
         let before = nice();
         let other = std::thread::spawn(|| (raise_thread_priority(), nice())).join().unwrap();
         match other {
-            (Ok(()), nice) => assert_eq!(nice, NICENESS),
+            (Ok(()), nice) => assert_eq!(nice, HIGH_PRIORITY_NICE),
             (Err(error), nice) => {
                 assert!(
                     matches!(error.raw_os_error(), Some(libc::EPERM | libc::EACCES)),
@@ -54,7 +53,7 @@ mod tests {
         }
         std::thread::spawn(|| {
             lower_thread_priority();
-            assert_eq!(nice(), LOW_NICENESS);
+            assert_eq!(nice(), LOW_PRIORITY_NICE);
         })
         .join()
         .unwrap();

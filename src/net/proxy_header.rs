@@ -1,9 +1,9 @@
-//! The PROXY protocol, versions 1 and 2: a header before the first byte that carries the client's
-//! address.
+//! The PROXY protocol, versions 1 and 2, which sends the client's address ahead of the connection's
+//! data.
 //!
-//! Reading is strict, for the content of a header is trusted: anything that could be read in two
-//! ways is refused. Headers are never detected by trying: one is expected where a rule says so,
-//! from the senders that the rule trusts.
+//! Parsing is strict because the header's content is trusted, so any ambiguous input is rejected.
+//! Headers are never auto-detected: a rule expects one only if configured to, and only from trusted
+//! senders.
 
 mod encode;
 mod v1;
@@ -13,25 +13,25 @@ use std::net::SocketAddr;
 
 pub use encode::{ProxyInfo, ProxyTlsInfo, write_header, write_local};
 
-/// The version to write.
+/// The PROXY protocol version to send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HeaderVersion {
-    /// One line of text.
+    /// The text format.
     V1,
-    /// Binary, with TLVs.
+    /// The binary format, which supports TLVs.
     V2,
 }
 
-/// The content of a header. Without addresses (the sender's own connection, or one for a client of
-/// a kind that we do not relay) those of the connection itself hold.
+/// A parsed PROXY header. It has no addresses for a local connection or an unsupported address
+/// family, in which case the socket's own addresses apply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Header {
     /// The client's address.
     pub source: Option<SocketAddr>,
     /// The address that the client connected to.
     pub destination: Option<SocketAddr>,
-    /// The connection is the sender's own and not one for a client: `LOCAL` in version 2, `UNKNOWN`
-    /// in version 1. Its health checks come like this.
+    /// Whether the sender opened the connection for itself, as for a health check. This is `LOCAL`
+    /// in version 2 and `UNKNOWN` in version 1.
     pub local: bool,
 }
 
@@ -39,45 +39,45 @@ impl Header {
     pub(super) const LOCAL: Header = Header { source: None, destination: None, local: true };
 }
 
-/// Why the bytes are no header, or none that can be used.
+/// An error in parsing a PROXY header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HeaderFault {
-    /// The sender begins with something else.
+    /// The input does not start with a PROXY header.
     #[error("no PROXY header")]
     Missing,
-    /// The bytes begin like a header and break its rules.
+    /// The input starts like a PROXY header but is invalid.
     #[error("the PROXY header is malformed: {0}")]
     Malformed(&'static str),
-    /// Well-formed, but of a command or a transport that is not relayed here.
+    /// The command, address family or transport protocol is not supported.
     #[error("the PROXY header is not supported: {0}")]
     Unsupported(&'static str),
-    /// A line without an end, or more bytes than we would keep.
+    /// The header exceeds the size limit.
     #[error("the PROXY header is too long")]
     TooLarge,
-    /// The checksum in the header does not match its bytes.
+    /// The CRC32C checksum does not match.
     #[error("the PROXY header has an incorrect checksum")]
     Checksum,
 }
 
-/// Reads the header, of either version, that `bytes` begin with: what it says, and how many of the
-/// bytes it takes. `None`: more are needed.
+/// Parses a version 1 or 2 header at the start of `bytes`, and returns it with its length. Returns
+/// `None` if more input is needed.
 ///
 /// # Errors
-/// They are no header, and nothing that follows can make them one.
+/// The input is invalid, regardless of what follows.
 pub fn read_header(bytes: &[u8]) -> Result<Option<(Header, usize)>, HeaderFault> {
-    if begins(bytes, v2::SIGNATURE) {
+    if matches_prefix(bytes, v2::SIGNATURE) {
         v2::read(bytes)
-    } else if begins(bytes, v1::BEGINNING) {
+    } else if matches_prefix(bytes, v1::PREFIX) {
         v1::read(bytes)
     } else {
         Err(HeaderFault::Missing)
     }
 }
 
-/// Whether `bytes` begin with `beginning`, as far as they go.
-fn begins(bytes: &[u8], beginning: &[u8]) -> bool {
-    let both = bytes.len().min(beginning.len());
-    bytes[..both] == beginning[..both]
+/// Whether `bytes`, which may be incomplete, is consistent with `prefix`.
+fn matches_prefix(bytes: &[u8], prefix: &[u8]) -> bool {
+    let len = bytes.len().min(prefix.len());
+    bytes[..len] == prefix[..len]
 }
 
 #[cfg(test)]

@@ -1,20 +1,19 @@
-//! The relay: carries bytes both ways between a client and a backend until both have ended.
+//! Copies bytes in both directions between a client and a backend until both have closed.
 //!
 //! ```text
-//!            ┌──────────── up: Direction ────────────▶
-//!   client ──┤  read → 64 KiB of the thread → write   ├── upstream
-//!            ◀─────────── down: Direction ────────────┘
+//!          ┌─────────────── up: Direction ───────────────▶
+//! client ──┤  read → 64 KiB thread-local buffer → write  ├── upstream
+//!          ◀────────────── down: Direction ──────────────┘
 //! ```
 //!
-//! What makes it cheap: a connection at rest owns no buffer (one per *thread* serves them all, see
-//! `buffer`); what moves in bulk goes through a kernel pipe without being copied (`splice`);
-//! pacing and bytes that could not be passed on at once are boxed, for they are rare. All of a
-//! relay runs in one task, so that the two directions share one waker and one timer.
+//! An idle connection owns no buffer, because all connections on a thread share one (see `buffer`).
+//! Bulk transfers go through a kernel pipe without copying (see `splice`). Rarely used state, such
+//! as pacing and unsent bytes, is boxed. Both directions run in one task, so they share a waker and
+//! a timer.
 //!
-//! A half-closed connection stays half-open: an end from one side is passed on to the other, whose
-//! answer still comes through. Only an end that a side has sent is passed on as one: a connection
-//! that loses its partner before, by a reset, a timeout or a cut of ours, is reset itself, so that
-//! a truncated stream does not look like a complete one.
+//! Half-closes are preserved: EOF from one side is forwarded, and the other direction stays open.
+//! Only a real EOF is forwarded as one. After a reset, timeout or abort, the other connection is
+//! reset, so that a truncated stream does not look complete.
 
 use std::future::{Future, poll_fn};
 use std::io;
@@ -46,57 +45,58 @@ use transport::RelayIo;
 pub(crate) use closing::{close_both, reset_on_close};
 pub use transport::{MaybeTlsStream, TlsStream};
 
-/// Timeout, keepalive and pacing of a relay.
+/// Timeout, keepalive and bandwidth settings for a relay.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RelayOptions<'a> {
-    /// Ends a relay that carried nothing either way for this long; zero: never.
+    /// Ends the relay after this long without traffic in either direction. Zero disables the
+    /// timeout.
     pub idle_timeout: Duration,
-    /// Of the socket to the backend (the client's has it from its listener). Set when the relay has
-    /// lived for a while: until then it could do nothing, and many relays end before. A peer that
-    /// answers nothing for as long as this says ends the relay, also while bytes for it are under
-    /// way.
+    /// Keepalive for the backend socket; the client socket inherits it from its listener. It is
+    /// enabled after a delay, which saves system calls on short connections. A peer that is
+    /// unresponsive for the full keepalive period ends the relay, even if data is in flight.
     pub keepalive: Option<&'a Keepalive>,
-    /// Pacers of what the client sends; each of them must allow it.
+    /// Bandwidth limits on data from the client. All of them apply.
     pub upload: [Option<&'a Pacer>; 2],
-    /// Pacers of what the client receives.
+    /// Bandwidth limits on data to the client. All of them apply.
     pub download: [Option<&'a Pacer>; 2],
-    /// Whether one task awaits the relay from its beginning to its end, which spares polling the
-    /// timer every time. Otherwise the relay may also begin in one task and go on in another.
+    /// Set this if one task polls the relay from start to finish, so that the timer need not be
+    /// polled on every wakeup. If it is false, the future may move between tasks.
     pub one_task: bool,
 }
 
-/// One of the two ends of a relay.
+/// One side of a relay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
-    /// The side that connected to us.
+    /// The accepted connection.
     Client,
-    /// The side that we connected to.
+    /// The connection to the backend.
     Upstream,
 }
 
 /// How a relay ended.
 #[derive(Debug)]
 pub enum RelayEnd {
-    /// Both sides have sent all they had; `first` was the first to end.
+    /// Both sides closed cleanly.
     Done {
-        /// The side that ended first.
+        /// The side that closed first.
         first: Side,
     },
-    /// Nothing moved for the idle timeout, or the counter has ended it.
+    /// The idle timeout expired, or [`ByteCounter::is_over`] returned `true`.
     Idle,
     /// The connection to `side` failed.
     Failed {
         /// The side whose connection failed.
         side: Side,
-        /// Whether that side had ended its half before: it left rather than broke.
+        /// Whether that side had already half-closed, which indicates a disconnect rather than a
+        /// failure.
         after_its_end: bool,
-        /// What the socket, or the TLS on it, reported.
+        /// The socket or TLS error.
         error: io::Error,
     },
 }
 
 impl RelayEnd {
-    /// The TLS error of the side that failed, if it was one.
+    /// Returns the error if the relay failed because of a TLS error.
     pub(crate) fn broken_tls(&self) -> Option<&io::Error> {
         match self {
             RelayEnd::Failed { error, .. } if error.kind() == io::ErrorKind::InvalidData => {
@@ -106,7 +106,7 @@ impl RelayEnd {
         }
     }
 
-    /// Whether the backend has ended it while the half of `client` was open.
+    /// Whether the backend ended the relay while `client` was still open.
     pub(crate) fn is_by_backend(&self, client: &MaybeTlsStream) -> bool {
         match self {
             RelayEnd::Done { first } => *first == Side::Upstream,
@@ -116,24 +116,24 @@ impl RelayEnd {
     }
 }
 
-/// Counts the bytes that a relay has delivered: called now and then while it runs and when it ends,
-/// also when it is dropped in between.
+/// Receives a relay's byte counts, periodically and when the relay ends or is dropped.
 pub trait ByteCounter {
-    /// `up` more bytes reached the backend, `down` more the client.
+    /// Reports that `up` more bytes were written to the backend and `down` more to the client.
     fn moved(&self, up: u64, down: u64);
 
-    /// Whether the relay is to end now, as after its idle timeout. Asked whenever it is polled.
+    /// Whether the relay should end now, as if its idle timeout had expired. Called on every poll.
     fn is_over(&self) -> bool {
         false
     }
 
-    /// Whether somebody wants to know now how far the relay is. Asked whenever it is polled; when it is
-    /// so, what has not been counted yet is, and [`ByteCounter::progress`] is called.
+    /// Whether up-to-date counts are needed. Called on every poll. If it returns `true`, the relay
+    /// reports any outstanding bytes and then calls [`ByteCounter::progress`].
     fn wants_progress(&self) -> bool {
         false
     }
 
-    /// All that has moved is counted; the last of it did at `last_moved`, or the relay began then.
+    /// Called once the counts are up to date, with the time of the last transfer, or of the relay's
+    /// start if there was none.
     fn progress(&self, last_moved: Instant) {
         let _ = last_moved;
     }
@@ -144,14 +144,14 @@ impl ByteCounter for () {
     fn moved(&self, _: u64, _: u64) {}
 }
 
-/// Carries bytes between `client` and `upstream` until both have ended, one failed or nothing moved
-/// for too long. Dropping the future cuts the relay; the streams are the caller's to close. After a
-/// [`RelayEnd`] by which one side was cut off, closing them is a reset.
+/// Copies bytes between `client` and `upstream` until both have closed, one fails, or the idle
+/// timeout expires. Dropping the future aborts the relay. The caller closes the streams. If a side
+/// was cut off, its socket is configured so that closing it sends a reset.
 ///
-/// To be awaited on any tokio runtime, the multi-threaded one included: the relay borrows buffers
-/// and empty pipes of whichever thread polls it, keeps what it could not pass on, and nothing of a
-/// thread between two polls. Its future is `Send` where the counter is `Sync`. Cheapest is a
-/// current-thread runtime per core, for sockets then never change their thread.
+/// The relay works on any Tokio runtime. It borrows the polling thread's buffer and pipes, but
+/// holds no thread-local state between polls. The future is `Send` if the counter is `Sync`. One
+/// current-thread runtime per core is the most efficient setup, because sockets then stay on one
+/// thread.
 ///
 /// ```
 /// use tidegate::net::{RelayEnd, RelayOptions, Side, relay};
@@ -184,7 +184,7 @@ impl ByteCounter for () {
 /// # }
 /// ```
 ///
-/// Not an `async fn`, which would keep its arguments a second time as long as the relay lives.
+/// This is not an `async fn`, which would store a second copy of the arguments in the future.
 pub fn relay<'a, M: ByteCounter>(
     client: &'a mut TcpStream,
     upstream: &'a mut TcpStream,
@@ -194,7 +194,7 @@ pub fn relay<'a, M: ByteCounter>(
     run_relay(client, upstream, options, counter)
 }
 
-/// As [`relay`], where one side at least has TLS on it.
+/// Like [`relay`], for streams that may use TLS.
 pub fn relay_legs<'a, M: ByteCounter>(
     client: &'a mut MaybeTlsStream,
     upstream: &'a mut MaybeTlsStream,
@@ -204,8 +204,8 @@ pub fn relay_legs<'a, M: ByteCounter>(
     run_relay(client, upstream, options, counter)
 }
 
-/// As [`relay`] and [`relay_legs`], for a caller that closes the two by [`close_both`] next: when
-/// the future is dropped before the relay has ended, closing them is a reset.
+/// Like [`relay`], for a caller that then calls [`close_both`]. If the future is dropped before the
+/// relay ends, closing the streams resets them.
 pub(crate) fn relay_or_reset<'a, C: RelayIo, U: RelayIo, M: ByteCounter>(
     client: &'a mut C,
     upstream: &'a mut U,
@@ -215,15 +215,16 @@ pub(crate) fn relay_or_reset<'a, C: RelayIo, U: RelayIo, M: ByteCounter>(
     relay_paced(client, upstream, options, [None; 2], counter)
 }
 
-/// As [`relay_or_reset`], with one pacer more for each way, up and down.
+/// Like [`relay_or_reset`], with an additional pacer for each direction (up, then down).
 pub(crate) fn relay_paced<'a, C: RelayIo, U: RelayIo, M: ByteCounter>(
     client: &'a mut C,
     upstream: &'a mut U,
     options: RelayOptions<'a>,
-    more: [Option<&'a Pacer>; 2],
+    extra_pacers: [Option<&'a Pacer>; 2],
     counter: &'a M,
 ) -> impl Future<Output = RelayEnd> + use<'a, C, U, M> {
-    let mut relay = Relay { client, upstream, duplex: Duplex::new(&options, more, counter, true) };
+    let mut relay =
+        Relay { client, upstream, duplex: Duplex::new(&options, extra_pacers, counter, true) };
     async move {
         let mut timer = pin!(relay.duplex.timer());
         poll_fn(|cx| relay.duplex.poll(cx, relay.client, relay.upstream, timer.as_mut())).await
@@ -244,10 +245,10 @@ fn run_relay<'a, C: RelayIo, U: RelayIo, M: ByteCounter>(
             poll_fn(|cx| relay.duplex.poll(cx, relay.client, relay.upstream, timer.as_mut())).await
         };
         match surviving(&end, relay.client.socket(), relay.upstream.socket()) {
-            // Boxed: it is rare, and would make the future of every relay larger.
-            Some(left) => {
+            // Box this rare path, so that it does not enlarge every relay's future.
+            Some(survivor) => {
                 Box::pin(async move {
-                    await_delivery(left).await;
+                    await_delivery(survivor).await;
                     end
                 })
                 .await

@@ -1,16 +1,16 @@
-//! Names to addresses as the machine resolves them, but without the C library: a static binary cannot
-//! rely on its `getaddrinfo`, which besides would block a thread.
+//! DNS resolution that follows the system configuration without using libc. A static binary cannot
+//! rely on `getaddrinfo`, which would also block a thread.
 //!
 //! ```text
-//! /etc/hosts       -> hosts        a name that stands there is asked for nowhere else
-//! /etc/resolv.conf -> settings     whom to ask, and for which names: suffixes, ndots
-//!                     name_servers one after the other, A and AAAA side by side
-//!                     answer       both answers together: serves, none, or nobody knows
-//! interfaces       -> families     what this host cannot reach is left out
+//! /etc/hosts       -> hosts        checked first; a match skips DNS
+//! /etc/resolv.conf -> settings     name servers, search domains, ndots
+//!                     name_servers queries servers in order, A and AAAA concurrently
+//!                     answer       combines both answers: found, not found or failed
+//! interfaces       -> families     drops addresses that this host cannot reach
 //! ```
 //!
-//! Both files are read anew for every lookup: they are small, and container runtimes, DHCP and VPNs
-//! rewrite them.
+//! Both files are read on every lookup. They are small, and container runtimes, DHCP clients and
+//! VPNs rewrite them.
 
 use std::env;
 use std::fs;
@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use self::answer::{Verdict, decide, sorted};
+use self::answer::{Lookup, combine, sorted};
 use self::families::Families;
 pub use self::families::Family;
 use self::name_servers::NameServers;
@@ -37,14 +37,14 @@ mod interfaces;
 mod name_servers;
 mod settings;
 
-/// A name in `/etc/hosts` is looked up again after this long.
-const HOSTS_VALID: Duration = Duration::from_secs(30);
-/// Answers are good for at least this long, so that a TTL of zero causes no busy loop.
-const LEAST_VALID: Duration = Duration::from_secs(1);
-/// "No such name" is believed for at most this long: names appear while containers start.
-const NEGATIVE_CACHE: Duration = Duration::from_secs(2);
+/// TTL of a result from `/etc/hosts`.
+const HOSTS_TTL: Duration = Duration::from_secs(30);
+/// Minimum TTL, so that a TTL of zero does not cause a busy loop.
+const MIN_TTL: Duration = Duration::from_secs(1);
+/// Maximum TTL of a negative answer. It is short because names appear as containers start.
+const MAX_NEGATIVE_TTL: Duration = Duration::from_secs(2);
 
-/// Resolves names of backends and peers. Cheap to clone.
+/// Resolves the names of backends and peers. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Resolver {
     hosts: Arc<PathBuf>,
@@ -58,10 +58,10 @@ enum ServerSource {
     Fixed(Arc<NameServers>),
     ResolvConf {
         path: PathBuf,
-        /// Lines that the environment adds, which count more than those of the file.
+        /// Lines generated from environment variables, which override the file.
         environment: String,
         port: u16,
-        /// What was read last, and the servers that it names.
+        /// The last content read from the file, and the servers built from it.
         current: Mutex<Option<(Vec<u8>, Arc<NameServers>)>>,
     },
 }
@@ -69,41 +69,42 @@ enum ServerSource {
 /// The addresses of a name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Resolved {
-    /// All A and AAAA that this host can reach, IPv4 first, sorted, each once; never empty.
+    /// The A and AAAA addresses that this host can reach. Sorted with IPv4 first, deduplicated and
+    /// never empty.
     pub addresses: Vec<IpAddr>,
-    /// When to ask again (the TTL), at least a second.
+    /// The TTL, which is at least one second.
     pub valid_for: Duration,
-    /// No name server could say which addresses of this family the name has. Those that it had still
-    /// hold: see [`Resolved::with_known`].
+    /// The address family whose lookup failed, if any. Keep using its earlier addresses; see
+    /// [`Resolved::with_known`].
     pub unanswered: Option<Family>,
 }
 
 impl Resolved {
-    /// The addresses that the name has now, given those that it had before.
+    /// Returns the new addresses plus the `known` addresses of a family whose lookup failed.
     pub fn with_known(&self, known: &[IpAddr]) -> Vec<IpAddr> {
         let kept = known.iter().filter(|ip| Some(Family::of(**ip)) == self.unanswered);
         sorted(self.addresses.iter().chain(kept).copied().collect())
     }
 }
 
-/// Why a name has no addresses.
+/// A name resolution error.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ResolveError {
-    /// The name does not exist, or has neither A nor AAAA.
+    /// The name does not exist, or has no A or AAAA record.
     #[error("the name `{0}` has no address")]
     NoAddress(Arc<str>),
-    /// No name server is configured, none answers on this machine, and `/etc/hosts` does not know
-    /// the name.
+    /// The name is not in `/etc/hosts`, no name server is configured, and none responds on
+    /// localhost.
     #[error(
         "cannot resolve `{0}`: it is not in /etc/hosts and /etc/resolv.conf lists no name server"
     )]
     NoServer(Arc<str>),
-    /// The lookup failed: no server could answer, or only with addresses that this host cannot reach.
+    /// All name servers failed, or returned only addresses that this host cannot reach.
     #[error("cannot resolve `{name}`: {error}")]
     Failed {
-        /// The name.
+        /// The name that was looked up.
         name: Arc<str>,
-        /// What went wrong.
+        /// The cause.
         error: String,
     },
     /// The name server configuration cannot be used.
@@ -112,12 +113,11 @@ pub enum ResolveError {
 }
 
 impl Resolver {
-    /// As the system is configured: `/etc/hosts` first, then the name servers of
-    /// `/etc/resolv.conf`. Without any, the one on this machine is asked (resolv.conf(5)), and that is
-    /// logged.
+    /// Creates a resolver that uses `/etc/hosts` and then the name servers in `/etc/resolv.conf`.
+    /// If none is listed, it logs this and queries localhost, as resolv.conf(5) specifies.
     ///
     /// # Errors
-    /// [`ResolveError::Setup`] when the servers named there cannot be used.
+    /// [`ResolveError::Setup`] if the name server configuration is unusable.
     pub fn from_system() -> Result<Resolver, ResolveError> {
         let lines =
             [("LOCALDOMAIN", "search"), ("RES_OPTIONS", "options")].map(|(name, keyword)| {
@@ -138,12 +138,12 @@ impl Resolver {
         }
     }
 
-    /// Asks one server at `addr` and keeps no answers; `/etc/hosts` is not read. For tests.
+    /// Creates a resolver for tests that queries only `addr`, with no cache and no `/etc/hosts`.
     #[doc(hidden)]
     pub fn with_nameserver(addr: SocketAddr) -> Resolver {
         let settings = Settings {
             servers: vec![addr],
-            none_named: false,
+            no_server_configured: false,
             edns: true,
             timeout: Duration::from_secs(1),
             ..Settings::parse(b"search .", None, addr.port())
@@ -157,10 +157,10 @@ impl Resolver {
         }
     }
 
-    /// All addresses of `host`; an address is its own answer. Must be awaited on a tokio runtime.
+    /// Resolves `host`. An IP address resolves to itself. Requires a Tokio runtime.
     ///
     /// # Errors
-    /// [`ResolveError`], which says whether the name is unknown or could not be asked for.
+    /// The name does not exist or the lookup failed; [`ResolveError`] distinguishes the two.
     pub async fn resolve(&self, host: &Host) -> Result<Resolved, ResolveError> {
         let name = match host {
             Host::Ip(ip) => {
@@ -173,35 +173,35 @@ impl Resolver {
         let families = (self.families)();
         let text = read(&self.hosts).map_err(failed)?;
         let mut known = hosts::addresses(&text, name);
-        known.retain(|ip| families.reaches(*ip));
+        known.retain(|ip| families.can_reach(*ip));
         if !known.is_empty() {
-            let (addresses, valid_for) = (sorted(known), HOSTS_VALID);
+            let (addresses, valid_for) = (sorted(known), HOSTS_TTL);
             return Ok(Resolved { addresses, valid_for, unanswered: None });
         }
         let servers = self.name_servers()?;
-        let mut left_out = false;
+        let mut any_unreachable = false;
         for candidate in servers.settings.candidates(name) {
             let (v4, v6) = tokio::join!(
-                servers.ask(&candidate, Family::V4, families),
-                servers.ask(&candidate, Family::V6, families),
+                servers.query(&candidate, Family::V4, families),
+                servers.query(&candidate, Family::V6, families),
             );
-            match decide(v4, v6, time::now()) {
-                Verdict::Serves(resolved) => return Ok(resolved),
-                Verdict::Next { out_of_reach } => left_out |= out_of_reach,
-                Verdict::Unknown(_) if servers.settings.none_named => {
+            match combine(v4, v6, time::now()) {
+                Lookup::Found(resolved) => return Ok(resolved),
+                Lookup::NotFound { unreachable } => any_unreachable |= unreachable,
+                Lookup::Failed(_) if servers.settings.no_server_configured => {
                     return Err(ResolveError::NoServer(Arc::clone(name)));
                 }
-                Verdict::Unknown(error) => return Err(failed(error)),
+                Lookup::Failed(error) => return Err(failed(error)),
             }
         }
-        if left_out {
+        if any_unreachable {
             let error = "its addresses are all in an IP family (IPv4 or IPv6) that this host lacks";
             return Err(failed(error.to_owned()));
         }
         Err(ResolveError::NoAddress(Arc::clone(name)))
     }
 
-    /// The servers that are named now.
+    /// Returns the name servers, rebuilding them if the configuration file has changed.
     fn name_servers(&self) -> Result<Arc<NameServers>, ResolveError> {
         let (path, environment, port, current) = match &*self.servers {
             ServerSource::Fixed(servers) => return Ok(Arc::clone(servers)),
@@ -213,13 +213,14 @@ impl Resolver {
         let text = match (read(path), &*current) {
             (Ok(text), Some((old, servers))) if text == *old => return Ok(Arc::clone(servers)),
             (Ok(text), _) => text,
-            // For want of descriptors, for example: the servers are still the same.
+            // Keep the current servers after a read error, such as running out of file descriptors.
             (Err(_), Some((_, servers))) => return Ok(Arc::clone(servers)),
-            (Err(why), None) => return Err(ResolveError::Setup(why)),
+            (Err(error), None) => return Err(ResolveError::Setup(error)),
         };
-        let own_domain = resolv_conf::Config::new().get_system_domain();
-        let settings = Settings::parse(&[&text, environment.as_bytes()].concat(), own_domain, port);
-        if settings.none_named {
+        let local_domain = resolv_conf::Config::new().get_system_domain();
+        let settings =
+            Settings::parse(&[&text, environment.as_bytes()].concat(), local_domain, port);
+        if settings.no_server_configured {
             tracing::info!("no name server in /etc/resolv.conf; using /etc/hosts and localhost");
         } else if current.is_some() {
             tracing::info!(servers = ?settings.servers, "/etc/resolv.conf has changed");
@@ -230,8 +231,8 @@ impl Resolver {
     }
 }
 
-/// A file that is not there, or not for us, is an empty one. Any other fault tells nothing of what
-/// stands in it.
+/// Reads a file, treating it as empty if it is missing or access is denied. Other errors are
+/// returned, because they do not imply anything about the content.
 fn read(path: &Path) -> Result<Vec<u8>, String> {
     match fs::read(path) {
         Ok(text) => Ok(text),

@@ -1,4 +1,4 @@
-//! The kernel's figures of a connection.
+//! Kernel statistics for a TCP socket.
 
 use std::io;
 use std::os::fd::AsRawFd as _;
@@ -7,7 +7,7 @@ use tokio::net::TcpStream;
 
 /// `TCP_INFO` of `socket`.
 pub(super) fn tcp_info(socket: &TcpStream) -> io::Result<libc::tcp_info> {
-    // SAFETY: tcp_info is made of integers, for which zero is a value.
+    // SAFETY: `tcp_info` contains only integers, so zero is a valid value.
     let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };
     let mut length = size_of_val(&info) as libc::socklen_t;
     // SAFETY: the kernel writes at most `length` bytes to `info`, and both live through the call.
@@ -23,7 +23,7 @@ pub(super) fn tcp_info(socket: &TcpStream) -> io::Result<libc::tcp_info> {
     if result == 0 { Ok(info) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Bytes that were written to `socket`, and whose arrival its peer has not acknowledged.
+/// Returns the number of bytes written to `socket` that the peer has not acknowledged.
 pub(super) fn unacknowledged(socket: &TcpStream) -> io::Result<usize> {
     let mut bytes: libc::c_int = 0;
     // SAFETY: the kernel writes one integer, which lives through the call.

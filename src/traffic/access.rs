@@ -1,4 +1,4 @@
-//! Access by network: the more specific network decides.
+//! IP allow and deny lists with longest-prefix matching.
 
 pub(in crate::traffic) mod bans;
 pub(in crate::traffic) mod networks;
@@ -7,29 +7,32 @@ use std::net::IpAddr;
 use super::plan::AccessPlan;
 use networks::Networks;
 
-/// The networks that may connect. The more specific network wins; a network in both lists is
-/// denied; a client in no list may connect unless there is an allow list.
+/// The networks that may connect. The most specific match wins, and a network in both lists is
+/// denied. A client that matches neither list is allowed only if the allow list is empty.
 #[derive(Clone, Debug)]
 pub struct Access {
     networks: Networks<bool>,
-    otherwise: bool,
+    allow_by_default: bool,
 }
 
 impl Access {
-    /// Made once per plan; a look-up is a binary search per prefix length in use.
+    /// Builds the lookup table. A lookup takes one binary search per distinct prefix length.
     pub fn new(plan: &AccessPlan) -> Self {
-        // Denied ones first: of equal networks the first counts.
+        // The first of two equal networks wins, so deny entries go first.
         let deny = plan.deny.iter().map(|net| (*net, false));
         let allow = plan.allow.iter().map(|net| (*net, true));
-        Access { networks: Networks::new(deny.chain(allow)), otherwise: plan.allow.is_empty() }
+        Access {
+            networks: Networks::new(deny.chain(allow)),
+            allow_by_default: plan.allow.is_empty(),
+        }
     }
 
-    /// May `client` connect?
+    /// Whether `client` may connect.
     pub fn allows(&self, client: IpAddr) -> bool {
-        self.networks.find(client).unwrap_or(self.otherwise)
+        self.networks.find(client).unwrap_or(self.allow_by_default)
     }
 
-    /// Is `client` in a deny list itself, and not only missing in an allow list?
+    /// Whether `client` is explicitly denied, as opposed to missing from the allow list.
     pub fn denies(&self, client: IpAddr) -> bool {
         self.networks.find(client) == Some(false)
     }
@@ -46,27 +49,27 @@ mod tests {
     }
 
     #[test]
-    fn without_lists_every_client_may() {
+    fn empty_lists_allow_every_client() {
         assert!(allows(&[], &[], "192.0.2.1"));
         assert!(allows(&[], &[], "2001:db8::1"));
     }
 
     #[test]
-    fn an_allow_list_keeps_all_others_out() {
+    fn allow_list_denies_all_others() {
         assert!(allows(&["10.0.0.0/8"], &[], "10.1.1.1"));
         assert!(!allows(&["10.0.0.0/8"], &[], "192.0.2.1"));
         assert!(!allows(&["10.0.0.0/8"], &[], "2001:db8::1"));
     }
 
     #[test]
-    fn a_deny_list_alone_lets_all_others_in() {
+    fn deny_list_allows_all_others() {
         assert!(!allows(&[], &["203.0.113.0/24"], "203.0.113.9"));
         assert!(!allows(&[], &["203.0.113.0/24"], "::ffff:203.0.113.9"));
         assert!(allows(&[], &["203.0.113.0/24"], "192.0.2.1"));
     }
 
     #[test]
-    fn the_more_specific_network_wins_whichever_list_it_is_in() {
+    fn most_specific_network_wins() {
         let (allow, deny) = (["0.0.0.0/0", "203.0.113.7/32"], ["203.0.113.0/24"]);
         assert!(allows(&allow, &deny, "192.0.2.1"));
         assert!(!allows(&allow, &deny, "203.0.113.9"));

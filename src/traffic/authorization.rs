@@ -15,43 +15,44 @@ use glob::Glob;
 /// A rule's `authorization:`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuthorizationPlan {
-    /// What holds where no rule says otherwise.
+    /// The action when no rule matches.
     pub default: Permission,
-    /// The first that matches decides.
+    /// The rules in order. The first match wins.
     pub rules: Vec<AuthorizationRule>,
 }
 
-/// One line of it.
+/// One authorization rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuthorizationRule {
-    /// As it was written, or in the short form: for logs.
+    /// The rule as written, or its short form, for use in logs.
     pub text: String,
-    /// A name; `*` stands for any characters.
+    /// The identity pattern, in which `*` matches any characters.
     pub identity: String,
-    /// What is decided.
+    /// The action when the rule matches.
     pub action: Permission,
-    /// About which backend, as configured or by address; `None`: all.
+    /// The backend, by configured name or by address. `None` matches every backend.
     pub backend: Option<Endpoint>,
-    /// About clients that this route leads there, by its server name as configured; `None`: all.
+    /// The TLS route, by its configured server name. `None` matches regardless of the route.
     pub route: Option<String>,
 }
 
 impl AuthorizationRule {
-    /// Whether it matches everything that `other` does, which then never decides behind it.
+    /// Whether this rule matches everything that `other` does, making `other` unreachable after it.
     pub fn covers(&self, other: &AuthorizationRule) -> bool {
-        // The stars of the other are characters like any to this one's stars, and to nothing else.
+        // A `*` in the other pattern is treated as a literal, which only a `*` in this pattern can
+        // match.
         Glob::new(&self.identity).matches(&other.identity)
             && (self.backend.is_none() || self.backend == other.backend)
             && (self.route.is_none() || self.route == other.route)
     }
 }
 
-/// Yes or no.
+/// The action of an authorization rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Permission {
     /// The client may use the backend.
     Allow,
-    /// It may not.
+    /// The client may not use the backend.
     Deny,
 }
 
@@ -67,32 +68,32 @@ pub struct Authorization {
 struct CompiledRule {
     rule: AuthorizationRule,
     identity: Glob,
-    /// In lower case, for DNS names.
+    /// The lowercase pattern, for matching DNS names.
     dns: Glob,
 }
 
-/// The backend that a client would use, and the way there.
+/// The backend that a client would use, and the route that selected it.
 #[derive(Clone, Copy, Debug)]
 pub struct Destination<'a> {
     /// The backend as configured.
     pub name: &'a Endpoint,
-    /// Its address.
+    /// The backend's resolved address.
     pub address: SocketAddr,
-    /// The route that leads the client there; `None`: it is one of the rule's own backends.
+    /// The route that selected the backend, or `None` for the rule's own backends.
     pub route: Option<&'a str>,
 }
 
-/// The decision, and the rule behind it.
+/// The result of an authorization check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AuthzDecision<'a> {
-    /// The decision.
+    /// Whether access is allowed.
     pub permission: Permission,
-    /// The rule that decided; `None`: the default did.
+    /// The matching rule, or `None` if the default applied.
     pub rule: Option<&'a AuthorizationRule>,
 }
 
 impl Authorization {
-    /// Made once per plan.
+    /// Compiles the rules in `plan`.
     pub fn new(plan: &AuthorizationPlan) -> Self {
         let compile = |rule: &AuthorizationRule| CompiledRule {
             identity: Glob::new(&rule.identity),
@@ -102,8 +103,8 @@ impl Authorization {
         Authorization { default: plan.default, rules: plan.rules.iter().map(compile).collect() }
     }
 
-    /// May `identity` use this destination? A client without a certificate has no name, so that no
-    /// rule matches it, not even one for `*`.
+    /// Decides whether `identity` may use `destination`. A client without a certificate matches no
+    /// rule, not even one for `*`.
     pub fn judge(
         &self,
         identity: Option<&Identity>,
@@ -139,18 +140,18 @@ impl Authorization {
 
 impl CompiledRule {
     fn matches_identity(&self, identity: &Identity) -> bool {
-        // Spaces around a common name mean nothing (RFC 4518, 2.6.1).
-        let exactly = |name: &String| self.identity.matches(name.trim());
-        identity.common_name.iter().chain(&identity.uris).any(exactly)
+        // Whitespace around a common name is insignificant (RFC 4518, section 2.6.1).
+        let matches_case_sensitive = |name: &String| self.identity.matches(name.trim());
+        identity.common_name.iter().chain(&identity.uris).any(matches_case_sensitive)
             || identity.dns.iter().any(|name| self.dns.matches(&name.to_ascii_lowercase()))
     }
 
     fn matches_destination(&self, destination: Destination<'_>) -> bool {
         let AuthorizationRule { backend, route, .. } = &self.rule;
-        let is_it = |backend: &Endpoint| {
+        let matches_backend = |backend: &Endpoint| {
             backend == destination.name || backend.literal() == Some(destination.address)
         };
-        backend.as_ref().is_none_or(is_it)
+        backend.as_ref().is_none_or(matches_backend)
             && route.as_ref().is_none_or(|route| destination.route == Some(route))
     }
 }

@@ -1,7 +1,8 @@
-//! Caps on connections at once, per client and over all clients. On one node they are exact: a
-//! permit is taken and given back under the client's lock, and the total is never above its cap,
-//! not even for a moment. Over the cluster a connection needs a permit that this node holds, or has
-//! to request one: see [`PermitStore`].
+//! Limits on concurrent connections, per client and in total.
+//!
+//! Local limits are exact: permits are acquired and released under the client's lock, and the total
+//! never exceeds its limit, even briefly. With a cluster-wide limit, a connection uses a permit
+//! that this node holds or must request one; see [`PermitStore`].
 
 pub(in crate::traffic) mod adaptive;
 mod gradient;
@@ -29,45 +30,44 @@ use queue::{CapQueue, CapQueueEntry, CapQueuePlan};
 
 const SHARDS: usize = 64;
 
-/// The caps of one rule and the connections under them.
+/// The concurrency limits of one rule and the connections counted against them.
 #[derive(Debug)]
 pub struct ConnectionCaps {
     plan: CapsPlan,
     ipv6_prefix: u8,
     open: Arc<OpenConnections>,
     shared: Option<ClusterCaps>,
-    /// For those who find the total reached.
+    /// The queue settings for requests that exceed the total limit.
     queue: CapQueuePlan,
 }
 
-/// The connections under the caps.
+/// The connections counted against the limits. This state persists across reloads.
 #[derive(Debug)]
 struct OpenConnections {
-    /// Connections per client; only clients with a connection have an entry. Empty when the caps
-    /// are over the cluster.
+    /// Connection counts of the connected clients. Empty for cluster-wide limits.
     clients: Box<[Mutex<HashMap<IpAddr, u32>>]>,
     hash: RandomState,
     active: AtomicU32,
     queue: Arc<CapQueue>,
-    /// Who was refused lately, by each cap.
+    /// Recent rejections, indexed by [`CapReached`].
     refusals: [Refusals; 2],
 }
 
-/// What caps over the cluster need.
+/// Additional state for cluster-wide limits.
 #[derive(Clone, Debug)]
 struct ClusterCaps {
     permits: Arc<PermitStore>,
-    /// The salt of keys, which hash alike on every node.
+    /// The salt for key hashes, which is the same on every node.
     salt: u64,
     per_client: LimitId,
     total: Option<Arc<SharedCap>>,
 }
 
-/// The right to be connected; given back on drop.
+/// A permit for one connection, released on drop.
 #[derive(Debug)]
 pub struct Permit {
     open: Arc<OpenConnections>,
-    /// The client whose count goes down; `None` when clients are not counted.
+    /// The client whose count is decremented on release. `None` if clients are not counted locally.
     client: Option<IpAddr>,
     shared: Option<SharedPermit>,
 }
@@ -78,26 +78,26 @@ struct SharedPermit {
     total: Option<Arc<SharedCap>>,
 }
 
-/// Which cap is reached.
+/// The limit that was reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CapReached {
-    /// The client has as many connections as one client may.
+    /// The per-client limit.
     PerClient,
-    /// The rule has as many connections as all clients together may.
+    /// The rule's total limit.
     Total,
 }
 
-/// No permit was free.
+/// The reason that no permit was available.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CapDenial {
-    /// The cap that is short of them.
+    /// The limit that has no free permit.
     pub cap: CapReached,
-    /// The key to request permits of; `None` when the cap is reached and there is no owner to ask.
+    /// The key to request permits for. `None` if the limit is local, so there is no owner to query.
     pub request: Option<CapKey>,
 }
 
 impl CapReached {
-    /// For metrics and logs.
+    /// Returns the label for metrics and logs.
     pub fn label(self) -> &'static str {
         match self {
             CapReached::PerClient => "client_connection_limit",
@@ -107,8 +107,8 @@ impl CapReached {
 }
 
 impl ConnectionCaps {
-    /// IPv6 clients count together by `ipv6_prefix` bits. Caps of this node alone, whatever the
-    /// plan says.
+    /// Creates local limits; see [`ConnectionCaps::with_permits`] for cluster-wide ones. IPv6
+    /// clients are grouped by their first `ipv6_prefix` bits.
     pub fn new(plan: CapsPlan, ipv6_prefix: u8) -> Self {
         let open = OpenConnections {
             clients: (0..SHARDS).map(|_| Mutex::default()).collect(),
@@ -121,9 +121,8 @@ impl ConnectionCaps {
         ConnectionCaps { plan, ipv6_prefix, open, shared: None, queue }
     }
 
-    /// Other caps over the same connections: those that are open count on. Only clients of another
-    /// prefix length begin anew, for they are others; and so do all when the caps become those of
-    /// the cluster, or of this node.
+    /// Creates new limits that keep counting the open connections. Counts start from zero if
+    /// `ipv6_prefix` changes, or if the limits change between local and cluster-wide.
     pub fn succeed(&self, plan: CapsPlan, ipv6_prefix: u8) -> Self {
         if ipv6_prefix != self.ipv6_prefix || plan.shared.is_some() != self.plan.shared.is_some() {
             return ConnectionCaps::new(plan, ipv6_prefix);
@@ -132,69 +131,69 @@ impl ConnectionCaps {
         ConnectionCaps { plan, ipv6_prefix, open, shared: None, queue }
     }
 
-    /// With the permits of the cluster, when the plan wants it so; keys are hashed under `salt`.
+    /// Enforces the limits across the cluster if the plan asks for it. `salt` is used to hash keys.
     pub fn with_permits(mut self, permits: &Arc<PermitStore>, salt: u64) -> Self {
         self.shared = self.plan.shared.map(|rule| {
             let key = CapKey { limit: rule.part("total"), key: KeyHash(0) };
-            let total = self.plan.total.map(|most| permits.shared_cap(key, most.get()));
+            let total = self.plan.total.map(|max| permits.shared_cap(key, max.get()));
             let per_client = rule.part("per_client");
             if let Some(total) = &total {
                 let queue = Arc::clone(&self.open.queue);
-                total.on_more(Box::new(move || queue.freed()));
+                total.on_more(Box::new(move || queue.notify_available()));
             }
             ClusterCaps { permits: Arc::clone(permits), salt, per_client, total }
         });
         self
     }
 
-    /// With a queue for those who find the total reached.
+    /// Adds a queue for requests that exceed the total limit.
     pub fn with_queue(self, queue: CapQueuePlan) -> Self {
         ConnectionCaps { queue, ..self }
     }
 
-    /// The queue for those who find the total reached.
+    /// Returns the queue settings.
     pub fn queue(&self) -> CapQueuePlan {
         self.queue
     }
 
-    /// Whether others wait for a permit, so that the next one is theirs.
+    /// Whether requests are queued. They have priority for the next free permit.
     pub fn has_waiting(&self) -> bool {
         self.queue.size > 0 && self.open.queue.waiting() > 0
     }
 
-    /// Requests that wait.
+    /// Returns the number of queued requests.
     pub fn waiting(&self) -> u32 {
         self.open.queue.waiting()
     }
 
-    /// How long the first of them has waited.
+    /// Returns how long the oldest queued request has waited.
     pub fn longest_wait(&self, now: Instant) -> Duration {
         let oldest = self.open.queue.oldest();
         oldest.map_or(Duration::ZERO, |since| now.saturating_duration_since(since))
     }
 
-    /// A place in the queue; `None`: it is full, or there is none.
+    /// Joins the queue. Returns `None` if it is full or disabled.
     pub fn enter_queue(&self, now: Instant) -> Option<CapQueueEntry> {
         self.open.queue.enter(self.queue.size, now)
     }
 
-    /// Whether `entry` is in the queue of these caps: that of a rule outlives reloads.
+    /// Whether `entry` belongs to this queue. A rule's queue persists across reloads.
     pub fn is_waited_for(&self, entry: &CapQueueEntry) -> bool {
         entry.is_in(&self.open.queue)
     }
 
-    /// Has the first in the queue try again.
+    /// Wakes the first queued request so that it tries again.
     pub fn recheck_queue(&self) {
-        self.open.queue.freed();
+        self.open.queue.notify_available();
     }
 
-    /// Seconds after which a client that found no room is to come again.
+    /// Returns the `Retry-After` value in seconds for a rejected client.
     pub fn retry_after(&self, now: Instant) -> u32 {
         self.open.queue.retry_after(now)
     }
 
-    /// A permit for one more connection of `client`, or the cap that is reached (the client's own
-    /// first).
+    /// Acquires a permit for `client`, or returns the limit that was reached. The per-client limit
+    /// is checked first.
     pub fn acquire(self: &Arc<Self>, client: IpAddr) -> Result<Permit, CapDenial> {
         let client = client_key(client, self.ipv6_prefix);
         let denied = |cap| CapDenial { cap, request: None };
@@ -207,8 +206,8 @@ impl ConnectionCaps {
         )
     }
 
-    /// As [`ConnectionCaps::acquire`], when no owner answers that could grant a permit: as long as
-    /// this node's even share of the caps is not used up.
+    /// Like [`ConnectionCaps::acquire`], for use when no owner responds. Admits connections up to
+    /// this node's equal share of each limit.
     pub fn acquire_unconfirmed(self: &Arc<Self>, client: IpAddr) -> Result<Permit, CapReached> {
         let client = client_key(client, self.ipv6_prefix);
         let Some(shared) = &self.shared else { return self.acquire_local(client) };
@@ -221,8 +220,8 @@ impl ConnectionCaps {
         })
     }
 
-    /// Requests the permits that were missing; then acquire again. `None`: there is no owner to
-    /// ask.
+    /// Requests the missing permits from their owner, after which the caller tries to acquire
+    /// again. Returns `None` if there is no owner to query.
     pub fn request_permits(&self, denied: CapDenial) -> Option<OwnerFuture<'_>> {
         let (shared, key) = (self.shared.as_ref()?, denied.request?);
         let cap = match denied.cap {
@@ -234,13 +233,13 @@ impl ConnectionCaps {
 
     fn acquire_local(self: &Arc<Self>, client: IpAddr) -> Result<Permit, CapReached> {
         let permit = |client| Permit { open: Arc::clone(&self.open), client, shared: None };
-        let Some(most) = self.plan.per_client else {
+        let Some(max) = self.plan.per_client else {
             self.acquire_total()?;
             return Ok(permit(None));
         };
         let mut clients = self.open.shard(client).lock();
         let connections = clients.get(&client).copied().unwrap_or(0);
-        if connections >= most.get() {
+        if connections >= max.get() {
             return Err(CapReached::PerClient);
         }
         self.acquire_total()?;
@@ -248,13 +247,12 @@ impl ConnectionCaps {
         Ok(permit(Some(client)))
     }
 
-    /// Connections with a permit now, on this node.
+    /// Returns the number of connections on this node that hold a permit.
     pub fn active(&self) -> u32 {
         self.open.active.load(Ordering::Relaxed)
     }
 
-    /// Records that `client` was refused because `cap` is reached, for
-    /// [`ConnectionCaps::refused_clients`].
+    /// Records that `cap` rejected `client`, for [`ConnectionCaps::refused_clients`].
     pub fn record_refusal(&self, cap: CapReached, client: IpAddr, now: Instant) {
         let address = client_key(client, self.ipv6_prefix);
         let refused = Refused {
@@ -265,22 +263,22 @@ impl ConnectionCaps {
         self.open.refusals[cap as usize].add(&refused, now);
     }
 
-    /// The clients that `cap` refused most within the last five minutes.
+    /// Returns the clients that `cap` rejected most often in the last five minutes.
     pub fn refused_clients(&self, cap: CapReached, now: Instant) -> RefusedClients {
         self.open.refusals[cap as usize].clients(now, |_| None)
     }
 
-    /// The caps.
+    /// Returns the configured limits.
     pub fn plan(&self) -> &CapsPlan {
         &self.plan
     }
 
     fn acquire_total(&self) -> Result<(), CapReached> {
-        let most = self.plan.total.map_or(u32::MAX, NonZeroU32::get);
+        let max = self.plan.total.map_or(u32::MAX, NonZeroU32::get);
         self.open
             .active
             .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |active| {
-                (active < most).then_some(active + 1)
+                (active < max).then_some(active + 1)
             })
             .map(|_| ())
             .map_err(|_| CapReached::Total)
@@ -296,9 +294,9 @@ impl ClusterCaps {
         take_total: impl Fn(&PermitStore, &SharedCap) -> bool,
     ) -> Result<SharedPermit, CapDenial> {
         let mut permit = SharedPermit { client: None, total: None };
-        if let Some(most) = plan.per_client {
+        if let Some(max) = plan.per_client {
             let key = CapKey { limit: self.per_client, key: client_hash(client, self.salt) };
-            if !take_client(&self.permits, key, most.get()) {
+            if !take_client(&self.permits, key, max.get()) {
                 return Err(CapDenial { cap: CapReached::PerClient, request: Some(key) });
             }
             permit.client = Some((Arc::clone(&self.permits), key));
@@ -345,9 +343,9 @@ impl Drop for Permit {
                 }
             }
         }
-        // Before the first in the queue looks for it.
+        // Release the cluster permit before waking the queue.
         drop(self.shared.take());
-        self.open.queue.freed();
+        self.open.queue.notify_available();
     }
 }
 
@@ -371,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn a_permit_is_given_back_on_drop() {
+    fn permit_is_released_on_drop() {
         let caps = caps(1, 0);
         let permit = caps.acquire(ip("192.0.2.1")).unwrap();
         assert_eq!(caps.acquire(ip("192.0.2.1")).unwrap_err().cap, CapReached::PerClient);
@@ -381,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_client_takes_nothing_from_the_total() {
+    fn rejected_client_does_not_count_toward_the_total() {
         let caps = caps(1, 2);
         let _first = caps.acquire(ip("192.0.2.1")).unwrap();
         for _ in 0..5 {
@@ -393,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn connections_count_on_when_the_caps_change() {
+    fn open_connections_still_count_after_a_limit_change() {
         let before = caps(2, 3);
         let permit = before.acquire(ip("192.0.2.1")).unwrap();
         let after =
@@ -415,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_remembered_of_clients_that_are_gone() {
+    fn disconnected_clients_leave_no_entries() {
         let caps = caps(5, 0);
         for n in 0..10_000u32 {
             caps.acquire(IpAddr::V4(n.into())).unwrap();
@@ -425,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn caps_are_exact_while_threads_come_and_go() {
+    fn limits_are_exact_under_concurrency() {
         let caps = caps(3, 10);
         let open = AtomicU32::new(0);
         std::thread::scope(|scope| {

@@ -1,9 +1,8 @@
-//! How many retries a pool gets: a share of its requests, so that an outage is not multiplied.
+//! Limits a pool's retries to a fraction of its requests, so that retries do not amplify an outage.
 //!
-//! Both are counted by the second over a window that moves with the time. What was not used is
-//! worth nothing once the window has passed it: a service that was well for days does not get twice
-//! its load when it fails. And tries after the first one are no requests here, so that retries
-//! neither earn others nor use up what they are measured by.
+//! Requests and retries are counted per second over a sliding window. Unused budget expires with
+//! the window, so a service that was healthy for days does not receive double load when it fails.
+//! Retries are not counted as requests, so they cannot earn further retries.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -13,31 +12,32 @@ use parking_lot::Mutex;
 
 use crate::base::Ratio;
 
-/// Seconds that count. A backend that dies takes all that it had under way with it, at once: more
-/// than the share of any single second.
+/// The window in seconds. When a backend dies, all of its in-flight requests fail together, which
+/// can exceed the budget of a single second.
 const WINDOW: u64 = 10;
-/// Retries that are granted in a window however few requests there are: three a second.
-const LEAST: f64 = 3.0 * WINDOW as f64;
+/// Retries allowed per window regardless of the request rate: three per second.
+const MIN_RETRIES: f64 = 3.0 * WINDOW as f64;
 /// A power of two above [`WINDOW`].
 const SLOTS: usize = 16;
-/// Workers write to different shards, or the cache lines of a busy pool would travel between cores.
+/// Workers write to separate shards to avoid cache line contention on a busy pool.
 const SHARDS: usize = 16;
 
 /// The requests and retries of one pool.
 #[derive(Debug)]
 pub struct RetryBudget {
     origin: Instant,
-    /// Made when their worker counts its first request: a rule may have thousands of pools.
+    /// Allocated on a worker's first request, because a rule can have thousands of pools.
     requests: [OnceLock<Box<Shard>>; SHARDS],
     retries: Mutex<[Slot; SLOTS]>,
 }
 
-/// What one worker has counted: in each the second, and in its lower half the number.
+/// One worker's request counts. Each slot has the second in its upper 32 bits and the count in its
+/// lower 32 bits.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 struct Shard([AtomicU64; SLOTS]);
 
-/// What was counted in one second.
+/// The count for one second.
 #[derive(Clone, Copy, Debug, Default)]
 struct Slot {
     second: u64,
@@ -45,17 +45,17 @@ struct Slot {
 }
 
 impl RetryBudget {
-    /// Nothing was counted yet.
+    /// Creates a budget with an empty window.
     pub fn new(now: Instant) -> Self {
         RetryBudget { origin: now, requests: Default::default(), retries: Mutex::default() }
     }
 
-    /// Counts a request, however often it is tried.
+    /// Counts a request. Call this once per request, not once per attempt.
     pub fn count_request(&self, worker: usize, now: Instant) {
         let second = self.second(now);
         let shard = self.requests[worker % SHARDS].get_or_init(Box::default);
         let slot = &shard.0[second as usize % SLOTS];
-        // Where workers share a shard, one may be lost when the second changes.
+        // If workers share a shard, a count may be lost when the second changes.
         if slot.load(Relaxed) >> 32 == second {
             slot.fetch_add(1, Relaxed);
         } else {
@@ -63,7 +63,8 @@ impl RetryBudget {
         }
     }
 
-    /// Takes one retry, if there is one left of `share`.
+    /// Consumes one retry. Returns `false` if that would exceed `share` of the recent requests and
+    /// the minimum allowance.
     pub fn take(&self, share: Ratio, now: Instant) -> bool {
         let second = self.second(now);
         let shards = self.requests.iter().filter_map(OnceLock::get).flat_map(|shard| &shard.0);
@@ -78,12 +79,12 @@ impl RetryBudget {
             *slot = Slot { second, count: 0 };
         }
         let earned = f64::from(share.fraction()) * requests as f64;
-        let granted = (recent + 1) as f64 <= earned.max(LEAST);
+        let granted = (recent + 1) as f64 <= earned.max(MIN_RETRIES);
         slot.count += u32::from(granted);
         granted
     }
 
-    /// From 1 on, as an empty slot has 0.
+    /// Returns the current second, counted from 1 because 0 marks an empty slot.
     fn second(&self, now: Instant) -> u64 {
         1 + now.saturating_duration_since(self.origin).as_secs()
     }
@@ -112,8 +113,8 @@ mod tests {
             Pool { budget: RetryBudget::new(start), start }
         }
 
-        /// Has `rate` requests in each of these seconds, of which the failed ones are retried if they
-        /// may be; how many were.
+        /// Sends `rate` requests per second, retries failures within the budget, and returns the
+        /// number of retries.
         fn run(&self, seconds: std::ops::Range<u64>, rate: u64, failing: bool) -> u64 {
             let mut retries = 0;
             for second in seconds {
@@ -131,14 +132,14 @@ mod tests {
     }
 
     #[test]
-    fn an_outage_gets_no_more_than_its_share() {
+    fn retries_in_an_outage_stay_within_the_ratio() {
         let pool = Pool::new();
         let retries = pool.run(0..60, 1000, true);
         assert!((11_900..=12_000).contains(&retries), "{retries} of 60000");
     }
 
     #[test]
-    fn what_was_saved_up_before_an_outage_is_worth_one_window() {
+    fn unused_budget_expires_with_the_window() {
         let pool = Pool::new();
         assert_eq!(pool.run(0..3600, 100, false), 0);
         let first = pool.run(3600..3610, 100, true);
@@ -148,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backend_that_dies_may_take_more_with_it_than_the_share_of_a_second() {
+    fn burst_can_exceed_the_budget_of_one_second() {
         let pool = Pool::new();
         pool.run(0..20, 100, false);
         let now = pool.start + Duration::from_secs(20);
@@ -157,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quiet_pool_gets_a_few_a_second() {
+    fn idle_pool_gets_the_minimum_budget() {
         let pool = Pool::new();
         for (second, share, expected) in [(0, 0.0, 30), (1, 20.0, 0), (9, 20.0, 0), (10, 0.0, 30)] {
             let now = pool.start + Duration::from_secs(second);

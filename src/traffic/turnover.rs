@@ -1,45 +1,45 @@
-//! How quickly places come free where clients wait for them, and so when those who find no room are
-//! to come again.
+//! Estimates how fast a queue drains, in order to compute `Retry-After`.
 
 use std::time::{Duration, Instant};
 
-/// Places that came free this long ago count 37 %.
-const MEMORY: Duration = Duration::from_secs(10);
-/// The least time over which a rate is taken.
-const BRIEF: Duration = Duration::from_millis(500);
-/// Nobody is told to stay away for longer, in seconds.
-const LONGEST: f64 = 60.0;
+/// The time constant of the moving average. An event of this age has a weight of 37%.
+const TIME_CONSTANT: Duration = Duration::from_secs(10);
+/// Minimum period over which the rate is measured.
+const MIN_PERIOD: Duration = Duration::from_millis(500);
+/// Maximum estimate, in seconds.
+const MAX_SECONDS: f64 = 60.0;
 
-/// See the module.
+/// An exponentially weighted estimate of the rate at which queued clients are admitted.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Turnover {
-    places: f64,
-    /// Of the first place since the last long silence, and of the latest.
+    weight: f64,
+    /// The times of the first admission since the last long pause, and of the latest admission.
     times: Option<(Instant, Instant)>,
 }
 
 impl Turnover {
-    /// A client that waited got a place.
+    /// Records that a queued client was admitted.
     pub fn served(&mut self, now: Instant) {
-        let left = self.left(now);
-        let first = self.times.filter(|_| left > 0.01).map_or(now, |(first, _)| first);
-        self.places = left + 1.0;
+        let decayed_weight = self.decayed_weight(now);
+        let first = self.times.filter(|_| decayed_weight > 0.01).map_or(now, |(first, _)| first);
+        self.weight = decayed_weight + 1.0;
         self.times = Some((first, now));
     }
 
-    /// Seconds, at least 1, until `ahead` clients will have got theirs.
+    /// Estimates the seconds needed to admit `ahead` clients. The result is between 1 and 60.
     pub fn seconds_for(&self, ahead: u32, now: Instant) -> u32 {
         let Some((first, _)) = self.times else { return 1 };
-        let time = now.saturating_duration_since(first).max(BRIEF).as_secs_f64();
-        let memory = MEMORY.as_secs_f64();
-        let rate = self.left(now) / (memory * (1.0 - (-time / memory).exp()));
-        (f64::from(ahead) / rate).clamp(1.0, LONGEST).ceil() as u32
+        let time = now.saturating_duration_since(first).max(MIN_PERIOD).as_secs_f64();
+        let time_constant = TIME_CONSTANT.as_secs_f64();
+        let rate =
+            self.decayed_weight(now) / (time_constant * (1.0 - (-time / time_constant).exp()));
+        (f64::from(ahead) / rate).clamp(1.0, MAX_SECONDS).ceil() as u32
     }
 
-    fn left(&self, now: Instant) -> f64 {
+    fn decayed_weight(&self, now: Instant) -> f64 {
         let age =
             self.times.map_or(Duration::ZERO, |(_, last)| now.saturating_duration_since(last));
-        self.places * (-age.as_secs_f64() / MEMORY.as_secs_f64()).exp()
+        self.weight * (-age.as_secs_f64() / TIME_CONSTANT.as_secs_f64()).exp()
     }
 }
 
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_time_is_what_those_ahead_will_take() {
+    fn estimate_follows_queue_length_and_admission_rate() {
         let (mut turnover, mut now) = (Turnover::default(), Instant::now());
         assert_eq!(turnover.seconds_for(100, now), 1, "nothing is known");
         for seconds in [2, 5, 60] {
@@ -56,10 +56,13 @@ mod tests {
                 now += Duration::from_millis(200);
                 turnover.served(now);
             }
-            let told = [3, 50, 1000].map(|ahead| turnover.seconds_for(ahead, now));
-            assert!(told[0] == 1 && (8..=11).contains(&told[1]) && told[2] == 60, "{told:?}");
+            let estimates = [3, 50, 1000].map(|ahead| turnover.seconds_for(ahead, now));
+            assert!(
+                estimates[0] == 1 && (8..=11).contains(&estimates[1]) && estimates[2] == 60,
+                "{estimates:?}"
+            );
         }
-        // Nobody gets a place any more.
+        // The queue has stalled.
         assert_eq!(turnover.seconds_for(50, now + Duration::from_secs(60)), 60);
     }
 }

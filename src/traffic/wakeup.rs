@@ -1,10 +1,10 @@
-//! The wakeup of the cluster's agent by workers: something should be sent now.
+//! Lets workers wake the cluster agent when there is something to send.
 
 use std::fmt;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// A callback that is called once, however often it is notified, until it is rearmed.
+/// Calls a callback on the first notification, and ignores further ones until it is rearmed.
 #[derive(Default)]
 pub(super) struct CoalescedWakeup {
     pending: AtomicBool,
@@ -12,22 +12,22 @@ pub(super) struct CoalescedWakeup {
 }
 
 impl CoalescedWakeup {
-    /// Sets the callback. The first one stays: a node has one cluster.
+    /// Sets the callback. Later calls are ignored, because a node has only one agent.
     pub(super) fn set_callback(&self, wake: Box<dyn Fn() + Send + Sync>) {
         let _ = self.wake.set(wake);
     }
 
-    /// Called by workers, for every admission past a threshold. Sequentially consistent, as `rearm`
-    /// is: a mark that the drain after `rearm` does not see finds the wakeup rearmed, and wakes
-    /// again.
+    /// Called by workers for every admission past a threshold. This and `rearm` are sequentially
+    /// consistent: if the drain after `rearm` misses a mark, its notification finds the wakeup
+    /// rearmed.
     pub(super) fn notify(&self) {
-        let already = self.pending.swap(true, Ordering::SeqCst);
-        if let (false, Some(wake)) = (already, self.wake.get()) {
+        let was_pending = self.pending.swap(true, Ordering::SeqCst);
+        if let (false, Some(wake)) = (was_pending, self.wake.get()) {
             wake();
         }
     }
 
-    /// Called before a drain: a notification from here on may be missed by that drain, and wakes
+    /// Call this before draining, so that a notification that the drain might miss wakes the agent
     /// again.
     pub(super) fn rearm(&self) {
         self.pending.swap(false, Ordering::SeqCst);
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wakeup_calls_back_once_until_it_is_rearmed() {
+    fn notifications_are_coalesced_until_rearmed() {
         let (wakeup, woken) = (CoalescedWakeup::default(), Arc::new(AtomicUsize::new(0)));
         wakeup.notify();
         wakeup.rearm();

@@ -1,9 +1,9 @@
-//! Encoder of the header that tells a backend about its client.
+//! Encoding of PROXY headers for backends.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use super::HeaderVersion;
-use super::v2::{FIXED, LOCAL, PROXY, SIGNATURE, TCP4, TCP6, UNSPECIFIED};
+use super::v2::{FIXED_LEN, LOCAL, PROXY, SIGNATURE, TCP4, TCP6, UNSPECIFIED};
 
 const ALPN: u8 = 0x01;
 const AUTHORITY: u8 = 0x02;
@@ -16,51 +16,52 @@ const CLIENT_TLS: u8 = 0x01;
 const CLIENT_CERTIFICATE: u8 = 0x02;
 const SESSION_CERTIFICATE: u8 = 0x04;
 
-/// Longest value in bytes. Longer ones are left out: names and protocols are shorter, and readers
-/// take a header only up to some size. Never truncated: half a name may be that of another client.
-const LONGEST_VALUE: usize = 512;
+/// Maximum length of a TLV value. Longer values are omitted, because receivers limit the header
+/// size. Values are never truncated, since a truncated name could match another client.
+const MAX_TLV_VALUE_LEN: usize = 512;
 
-/// What a header tells a backend about its client. Version 1 carries the addresses alone.
+/// The client information for a PROXY header. Version 1 carries only the addresses.
 #[derive(Clone, Copy, Debug)]
 pub struct ProxyInfo<'a> {
     /// The client's address.
     pub source: SocketAddr,
     /// The address that the client connected to.
     pub destination: SocketAddr,
-    /// The server name that it asked for.
+    /// The server name (SNI) that the client sent.
     pub server_name: Option<&'a str>,
-    /// The protocol that was agreed on (ALPN).
+    /// The negotiated ALPN protocol.
     pub alpn: Option<&'a [u8]>,
-    /// Its TLS, where that is terminated here.
+    /// Details of the client's TLS session, if the proxy terminates it.
     pub tls: Option<ProxyTlsInfo<'a>>,
 }
 
-/// What a header tells a backend about its client's TLS.
+/// Details of a client's TLS session for a version 2 header.
 #[derive(Clone, Copy, Debug)]
 pub struct ProxyTlsInfo<'a> {
-    /// As OpenSSL names it: `TLSv1.3`.
+    /// The protocol version in OpenSSL notation, such as `TLSv1.3`.
     pub version: &'a str,
     /// The cipher suite's name.
     pub cipher: Option<&'a str>,
     /// The common name of a verified client certificate.
     pub common_name: Option<&'a str>,
-    /// A client certificate was shown, and verified.
+    /// Whether the client presented a certificate that was verified.
     pub verified: bool,
-    /// It was shown on an earlier connection, whose session this one resumes.
+    /// Whether the session was resumed, in which case any certificate is from an earlier
+    /// connection.
     pub resumed: bool,
 }
 
-/// The header that carries `info`.
+/// Encodes a header for `info`.
 pub fn write_header(version: HeaderVersion, info: &ProxyInfo<'_>) -> Vec<u8> {
-    let (source, destination) = of_one_family(info.source, info.destination);
+    let (source, destination) = to_same_family(info.source, info.destination);
     match version {
         HeaderVersion::V1 => encode_v1(source, destination),
         HeaderVersion::V2 => encode_v2(source, destination, info),
     }
 }
 
-/// The header of a connection of our own, which has no client. In version 1 some backends refuse it:
-/// [`write_header`] with the connection's own addresses is better there.
+/// Encodes a header for a connection that has no client, such as a health check. Some backends
+/// reject the version 1 form, so prefer [`write_header`] with the socket's own addresses there.
 pub fn write_local(version: HeaderVersion) -> Vec<u8> {
     match version {
         HeaderVersion::V1 => b"PROXY UNKNOWN\r\n".to_vec(),
@@ -68,10 +69,12 @@ pub fn write_local(version: HeaderVersion) -> Vec<u8> {
     }
 }
 
-/// A header has one family for both: an IPv4 address beside an IPv6 one is mapped.
-fn of_one_family(source: SocketAddr, destination: SocketAddr) -> (SocketAddr, SocketAddr) {
-    let plain = |address: SocketAddr| SocketAddr::new(address.ip().to_canonical(), address.port());
-    let (source, destination) = (plain(source), plain(destination));
+/// Converts both addresses to one family. If they differ, the IPv4 address becomes IPv4-mapped
+/// IPv6.
+fn to_same_family(source: SocketAddr, destination: SocketAddr) -> (SocketAddr, SocketAddr) {
+    let canonical =
+        |address: SocketAddr| SocketAddr::new(address.ip().to_canonical(), address.port());
+    let (source, destination) = (canonical(source), canonical(destination));
     if source.is_ipv4() == destination.is_ipv4() {
         return (source, destination);
     }
@@ -114,14 +117,15 @@ fn encode_v2(source: SocketAddr, destination: SocketAddr, info: &ProxyInfo<'_>) 
 }
 
 fn encode_tls(tls: &ProxyTlsInfo<'_>) -> Vec<u8> {
-    let shown = match (tls.verified, tls.resumed) {
+    let certificate_flags = match (tls.verified, tls.resumed) {
         (true, false) => CLIENT_CERTIFICATE | SESSION_CERTIFICATE,
         (true, true) => SESSION_CERTIFICATE,
         (false, _) => 0,
     };
-    // Zero means that a certificate was shown and is good, so it is not written without one.
+    // Zero means that a certificate was verified, so the value must be nonzero without a
+    // certificate.
     let verify = u32::from(!tls.verified);
-    let mut value = vec![CLIENT_TLS | shown];
+    let mut value = vec![CLIENT_TLS | certificate_flags];
     value.extend_from_slice(&verify.to_be_bytes());
     push_short_tlv(&mut value, TLS_VERSION, Some(tls.version.as_bytes()));
     push_short_tlv(
@@ -134,7 +138,7 @@ fn encode_tls(tls: &ProxyTlsInfo<'_>) -> Vec<u8> {
 }
 
 fn push_short_tlv(bytes: &mut Vec<u8>, kind: u8, value: Option<&[u8]>) {
-    if let Some(value) = value.filter(|value| value.len() <= LONGEST_VALUE) {
+    if let Some(value) = value.filter(|value| value.len() <= MAX_TLV_VALUE_LEN) {
         push_tlv(bytes, kind, value);
     }
 }
@@ -146,7 +150,7 @@ fn push_tlv(bytes: &mut Vec<u8>, kind: u8, value: &[u8]) {
 }
 
 fn frame(command: u8, family: u8, rest: &[u8]) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(FIXED + rest.len());
+    let mut bytes = Vec::with_capacity(FIXED_LEN + rest.len());
     bytes.extend_from_slice(SIGNATURE);
     bytes.extend_from_slice(&[command, family]);
     bytes.extend_from_slice(&(rest.len() as u16).to_be_bytes());

@@ -17,7 +17,7 @@ fn info<'a>(source: &str, destination: &str) -> ProxyInfo<'a> {
     ProxyInfo { source, destination, server_name: None, alpn: None, tls: None }
 }
 
-/// A header of version 2 from behind its signature.
+/// Builds a version 2 header.
 fn v2(command: u8, family: u8, rest: &[u8]) -> Vec<u8> {
     let length = (rest.len() as u16).to_be_bytes();
     [v2::SIGNATURE, &[command, family], &length, rest].concat()
@@ -29,9 +29,10 @@ fn with_tlvs(tlvs: &[u8]) -> Vec<u8> {
     v2(0x21, 0x11, &[ADDRESSES, tlvs].concat())
 }
 
-/// Read whole, asks for more at every cut, and stops where it ends.
+/// Asserts that `bytes` parses, that trailing data is ignored, and that every prefix needs more
+/// input.
 #[track_caller]
-fn reads(bytes: &[u8], expected: Header) {
+fn assert_parses(bytes: &[u8], expected: Header) {
     assert_eq!(read_header(bytes), Ok(Some((expected, bytes.len()))));
     let followed = [bytes, b"\r\nGET /"].concat();
     assert_eq!(read_header(&followed), Ok(Some((expected, bytes.len()))));
@@ -41,26 +42,26 @@ fn reads(bytes: &[u8], expected: Header) {
 }
 
 #[track_caller]
-fn malformed(bytes: &[u8]) {
+fn assert_malformed(bytes: &[u8]) {
     let read = read_header(bytes);
     assert!(matches!(read, Err(HeaderFault::Malformed(_))), "{read:?}");
 }
 
 #[test]
-fn lines_are_read() {
+fn v1_headers_are_parsed() {
     let four = between("192.0.2.1:5000", "198.51.100.1:443");
-    reads(b"PROXY TCP4 192.0.2.1 198.51.100.1 5000 443\r\n", four);
+    assert_parses(b"PROXY TCP4 192.0.2.1 198.51.100.1 5000 443\r\n", four);
     let six = between("[2001:db8::1]:0", "[::ffff:192.0.2.1]:65535");
-    reads(b"PROXY TCP6 2001:db8::1 ::ffff:192.0.2.1 0 65535\r\n", six);
-    reads(b"PROXY UNKNOWN\r\n", Header::LOCAL);
-    reads(b"PROXY UNKNOWN what\tever \xff\r\n", Header::LOCAL);
+    assert_parses(b"PROXY TCP6 2001:db8::1 ::ffff:192.0.2.1 0 65535\r\n", six);
+    assert_parses(b"PROXY UNKNOWN\r\n", Header::LOCAL);
+    assert_parses(b"PROXY UNKNOWN what\tever \xff\r\n", Header::LOCAL);
 }
 
 #[test]
-fn the_longest_line_of_all_fits_and_one_byte_more_does_not() {
+fn v1_length_limit_is_exact() {
     let longest = format!("PROXY UNKNOWN {}\r\n", "f".repeat(107 - 16));
     assert_eq!(longest.len(), 107);
-    reads(longest.as_bytes(), Header::LOCAL);
+    assert_parses(longest.as_bytes(), Header::LOCAL);
     let more = longest.replace("f\r", "ff\r");
     assert_eq!(read_header(more.as_bytes()), Err(HeaderFault::TooLarge));
     assert_eq!(read_header(&more.as_bytes()[..106]), Ok(None));
@@ -68,7 +69,7 @@ fn the_longest_line_of_all_fits_and_one_byte_more_does_not() {
 }
 
 #[test]
-fn a_line_that_can_be_read_in_two_ways_is_refused() {
+fn ambiguous_v1_headers_are_rejected() {
     for line in [
         "TCP4 192.0.2.1 198.51.100.1 5000 443 ",
         "TCP4  192.0.2.1 198.51.100.1 5000 443",
@@ -84,23 +85,23 @@ fn a_line_that_can_be_read_in_two_ways_is_refused() {
         "TCP4",
         "UNKNOWNS",
     ] {
-        malformed(format!("PROXY {line}\r\n").as_bytes());
+        assert_malformed(format!("PROXY {line}\r\n").as_bytes());
     }
 }
 
 #[test]
-fn a_bad_line_is_known_before_its_end() {
-    malformed(b"PROXY TCP5");
-    malformed(b"PROXY tcp4");
-    malformed(b"PROXY  ");
-    malformed(b"PROXY TCP4 192.0.2.1 198.51.100.1 5000 443\n");
-    malformed(b"PROXY TCP4 192.0.2.1\r ");
-    malformed(b"PROXY TCP4 +");
-    malformed(b"PROXY UNKNOWNx");
+fn invalid_v1_header_is_rejected_before_crlf() {
+    assert_malformed(b"PROXY TCP5");
+    assert_malformed(b"PROXY tcp4");
+    assert_malformed(b"PROXY  ");
+    assert_malformed(b"PROXY TCP4 192.0.2.1 198.51.100.1 5000 443\n");
+    assert_malformed(b"PROXY TCP4 192.0.2.1\r ");
+    assert_malformed(b"PROXY TCP4 +");
+    assert_malformed(b"PROXY UNKNOWNx");
 }
 
 #[test]
-fn what_is_no_header_is_known_at_its_first_other_byte() {
+fn missing_header_is_detected_at_the_first_mismatch() {
     for text in ["GET / HTTP/1.1", "\u{16}\u{3}\u{1}", "PROXX", "proxy ", "\r\n\r\nGET", "PROXY\t"]
     {
         let bytes = text.as_bytes();
@@ -110,26 +111,26 @@ fn what_is_no_header_is_known_at_its_first_other_byte() {
 }
 
 #[test]
-fn binary_headers_are_read() {
+fn v2_headers_are_parsed() {
     let four = between("192.0.2.1:5000", "198.51.100.1:443");
-    reads(&with_tlvs(&[]), four);
-    reads(&with_tlvs(&[0x04, 0, 0, 0xe0, 0, 2, 1, 2]), four);
+    assert_parses(&with_tlvs(&[]), four);
+    assert_parses(&with_tlvs(&[0x04, 0, 0, 0xe0, 0, 2, 1, 2]), four);
     let mut six = [0; 36];
     (six[15], six[31], six[33], six[35]) = (1, 2, 7, 8);
-    reads(&v2(0x21, 0x21, &six), between("[::1]:7", "[::2]:8"));
+    assert_parses(&v2(0x21, 0x21, &six), between("[::1]:7", "[::2]:8"));
 }
 
 #[test]
-fn connections_without_addresses_are_read() {
-    reads(&v2(0x20, 0, &[]), Header::LOCAL);
-    // Whatever a local one says beside is skipped.
-    reads(&v2(0x20, 0xff, &[1; 9]), Header::LOCAL);
-    reads(&v2(0x21, 0, &[]), Header::default());
-    reads(&v2(0x21, 0x31, &[b'/'; 216]), Header::default());
+fn v2_headers_without_addresses_are_parsed() {
+    assert_parses(&v2(0x20, 0, &[]), Header::LOCAL);
+    // The family and payload of a `LOCAL` header are ignored.
+    assert_parses(&v2(0x20, 0xff, &[1; 9]), Header::LOCAL);
+    assert_parses(&v2(0x21, 0, &[]), Header::default());
+    assert_parses(&v2(0x21, 0x31, &[b'/'; 216]), Header::default());
 }
 
 #[test]
-fn what_is_not_relayed_is_refused_at_its_byte() {
+fn invalid_v2_fields_are_rejected_immediately() {
     let head = |bytes: &[u8]| read_header(&[v2::SIGNATURE, bytes].concat());
     for command in [0x22, 0x2f] {
         assert!(matches!(head(&[command]), Err(HeaderFault::Unsupported(_))));
@@ -138,7 +139,7 @@ fn what_is_not_relayed_is_refused_at_its_byte() {
     for family in [0x01, 0x10, 0x12, 0x22, 0x32, 0x41] {
         assert!(matches!(head(&[0x21, family]), Err(HeaderFault::Unsupported(_))), "{family:x}");
     }
-    // More than is kept, and less than its addresses need.
+    // Lengths above the limit, and below the size of the address block.
     assert_eq!(head(&[0x21, 0x11, 0x10, 0x01]), Err(HeaderFault::TooLarge));
     assert_eq!(head(&[0x21, 0x11, 0x10, 0x00]), Ok(None));
     for (family, short) in [(0x11, 11), (0x21, 35), (0x31, 215)] {
@@ -148,30 +149,30 @@ fn what_is_not_relayed_is_refused_at_its_byte() {
 }
 
 #[test]
-fn the_lengths_of_tlvs_add_up() {
-    malformed(&with_tlvs(&[0x04]));
-    malformed(&with_tlvs(&[0x04, 0]));
-    malformed(&with_tlvs(&[0x04, 0, 1]));
-    malformed(&with_tlvs(&[0x04, 0, 0, 0x04, 0, 2, 1]));
+fn inconsistent_tlv_lengths_are_malformed() {
+    assert_malformed(&with_tlvs(&[0x04]));
+    assert_malformed(&with_tlvs(&[0x04, 0]));
+    assert_malformed(&with_tlvs(&[0x04, 0, 1]));
+    assert_malformed(&with_tlvs(&[0x04, 0, 0, 0x04, 0, 2, 1]));
 }
 
 #[test]
-fn a_checksum_is_verified() {
+fn checksum_is_verified() {
     let tlvs = [0x03, 0, 4, 0, 0, 0, 0, 0x04, 0, 1, 9];
     let mut bytes = with_tlvs(&tlvs);
     let at = bytes.len() - 8;
     let sum = v2::checksum(&bytes, at);
     assert_eq!(read_header(&bytes), Err(HeaderFault::Checksum));
     bytes[at..at + 4].copy_from_slice(&sum.to_be_bytes());
-    reads(&bytes, between("192.0.2.1:5000", "198.51.100.1:443"));
+    assert_parses(&bytes, between("192.0.2.1:5000", "198.51.100.1:443"));
     *bytes.last_mut().unwrap() ^= 1;
     assert_eq!(read_header(&bytes), Err(HeaderFault::Checksum));
-    malformed(&with_tlvs(&[0x03, 0, 3, 0, 0, 0]));
-    malformed(&with_tlvs(&[[0x03, 0, 4, 0, 0, 0, 0]; 2].concat()));
+    assert_malformed(&with_tlvs(&[0x03, 0, 3, 0, 0, 0]));
+    assert_malformed(&with_tlvs(&[[0x03, 0, 4, 0, 0, 0, 0]; 2].concat()));
 }
 
 #[test]
-fn lines_keep_their_bytes() {
+fn v1_encoding_is_stable() {
     let line =
         |info: &ProxyInfo<'_>| String::from_utf8(write_header(HeaderVersion::V1, info)).unwrap();
     let four = line(&info("192.0.2.1:5000", "[::ffff:198.51.100.1]:443"));
@@ -182,7 +183,7 @@ fn lines_keep_their_bytes() {
 }
 
 #[test]
-fn binary_headers_keep_their_bytes() {
+fn v2_encoding_is_stable() {
     let plain = write_header(HeaderVersion::V2, &info("192.0.2.1:5000", "198.51.100.1:443"));
     let golden =
         *b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c\xc0\0\x02\x01\xc6\x33\x64\x01\x13\x88\x01\xbb";
@@ -191,7 +192,7 @@ fn binary_headers_keep_their_bytes() {
 }
 
 #[test]
-fn a_verified_client_keeps_its_bytes() {
+fn tls_tlv_encoding_is_stable() {
     let tls = ProxyTlsInfo {
         version: "TLSv1.3",
         cipher: Some("TLS13_A"),
@@ -208,7 +209,7 @@ fn a_verified_client_keeps_its_bytes() {
     let tlvs = b"\x01\0\x02h2\x02\0\x03a.b\x20\0\x24\x07\0\0\0\0\
                  \x21\0\x07TLSv1.3\x22\0\x08client.a\x23\0\x07TLS13_A";
     assert_eq!(write_header(HeaderVersion::V2, &info), with_tlvs(tlvs));
-    // Not on this connection, but in its session.
+    // On resumption, only the session certificate flag is set.
     let resumed = ProxyInfo { tls: Some(ProxyTlsInfo { resumed: true, ..tls }), ..info };
     let mut tlvs = tlvs.to_vec();
     tlvs[14] = 5;
@@ -216,7 +217,7 @@ fn a_verified_client_keeps_its_bytes() {
 }
 
 #[test]
-fn without_a_certificate_nothing_is_verified_and_no_name_is_sent() {
+fn unverified_client_has_no_common_name() {
     let tls = ProxyTlsInfo {
         version: "TLSv1.2",
         cipher: None,
@@ -230,7 +231,7 @@ fn without_a_certificate_nothing_is_verified_and_no_name_is_sent() {
 }
 
 #[test]
-fn a_value_that_is_too_long_is_left_out_and_the_header_stays_readable() {
+fn oversized_tlv_values_are_omitted() {
     let long = "a".repeat(513);
     let fits = "a".repeat(512);
     let tls = ProxyTlsInfo {
@@ -249,12 +250,12 @@ fn a_value_that_is_too_long_is_left_out_and_the_header_stays_readable() {
     let bytes = write_header(HeaderVersion::V2, &info);
     assert!(!bytes.contains(&0x22), "no common name");
     assert!(bytes.len() > 3 * 512);
-    reads(&bytes, between("[2001:db8::1]:5000", "[::ffff:198.51.100.1]:443"));
+    assert_parses(&bytes, between("[2001:db8::1]:5000", "[::ffff:198.51.100.1]:443"));
 }
 
 proptest! {
     #[test]
-    fn what_was_written_is_read_back(
+    fn encoded_headers_round_trip(
         source in any::<(std::net::IpAddr, u16)>(),
         destination in any::<(std::net::IpAddr, u16)>(),
         name in proptest::option::of("[a-z.]{0,600}"),
@@ -277,7 +278,7 @@ proptest! {
     }
 
     #[test]
-    fn an_answer_never_changes_by_what_comes_after(
+    fn result_is_stable_under_more_input(
         (kind, mut bytes) in (0..4, vec(any::<u8>(), 0..60)),
         (at, byte) in (any::<prop::sample::Index>(), any::<u8>()),
     ) {
@@ -291,13 +292,13 @@ proptest! {
             let at = at.index(bytes.len());
             bytes[at] = byte;
         }
-        let mut answer = None;
+        let mut decided = None;
         for end in 0..=bytes.len() {
             let now = read_header(&bytes[..end]);
-            if let Some(answer) = &answer {
-                prop_assert_eq!(answer, &now);
+            if let Some(decided) = &decided {
+                prop_assert_eq!(decided, &now);
             } else if now != Ok(None) {
-                answer = Some(now);
+                decided = Some(now);
             }
         }
     }

@@ -1,15 +1,15 @@
-//! Version 1: `PROXY TCP4 192.0.2.1 198.51.100.1 5000 443`, and the end of a line.
+//! Parser for version 1: `PROXY TCP4 192.0.2.1 198.51.100.1 5000 443`, followed by CRLF.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 
-use super::{Header, HeaderFault, begins};
+use super::{Header, HeaderFault, matches_prefix};
 
-pub(super) const BEGINNING: &[u8] = b"PROXY ";
-/// Most bytes of a line by the protocol, its end included.
-const LONGEST: usize = 107;
+pub(super) const PREFIX: &[u8] = b"PROXY ";
+/// Maximum line length in the specification, including the CRLF.
+const MAX_LINE_LEN: usize = 107;
 
-/// The word behind [`BEGINNING`].
+/// The protocol field that follows [`PREFIX`].
 #[derive(Clone, Copy)]
 enum Family {
     Tcp4,
@@ -20,41 +20,46 @@ enum Family {
 const FAMILIES: [(&[u8], Family); 3] =
     [(b"TCP4 ", Family::Tcp4), (b"TCP6 ", Family::Tcp6), (b"UNKNOWN", Family::Unknown)];
 
-/// Reads a line, which begins with as much of [`BEGINNING`] as is there.
+/// Parses a header. The caller has checked that the input so far matches [`PREFIX`].
 pub(super) fn read(bytes: &[u8]) -> Result<Option<(Header, usize)>, HeaderFault> {
-    let within = &bytes[..bytes.len().min(LONGEST)];
-    let end = within.windows(2).position(|pair| pair == b"\r\n");
+    let input = &bytes[..bytes.len().min(MAX_LINE_LEN)];
+    let end = input.windows(2).position(|pair| pair == b"\r\n");
     let line = match end {
-        Some(end) => &within[..end],
-        // The carriage return may be the first half of the end.
-        None => within.strip_suffix(b"\r").unwrap_or(within),
+        Some(end) => &input[..end],
+        // A trailing CR may be the first half of the CRLF.
+        None => input.strip_suffix(b"\r").unwrap_or(input),
     };
     let header = parse(line, end.is_some())?;
     match (header, end) {
         (Some(header), Some(end)) => Ok(Some((header, end + 2))),
-        _ if within.len() == LONGEST => Err(HeaderFault::TooLarge),
+        _ if input.len() == MAX_LINE_LEN => Err(HeaderFault::TooLarge),
         _ => Ok(None),
     }
 }
 
-/// Parses a line as far as it is there: gives its header when it is `whole`, and an error as soon
-/// as there is one.
-fn parse(line: &[u8], whole: bool) -> Result<Option<Header>, HeaderFault> {
-    let rest = line.get(BEGINNING.len()..).unwrap_or_default();
+/// Parses a possibly incomplete line. Errors are reported as early as possible, and the header is
+/// returned only if the line is `complete`.
+fn parse(line: &[u8], complete: bool) -> Result<Option<Header>, HeaderFault> {
+    let rest = line.get(PREFIX.len()..).unwrap_or_default();
     let unknown_family = HeaderFault::Malformed("expected TCP4, TCP6 or UNKNOWN");
-    let known = FAMILIES.iter().find(|(word, _)| begins(rest, word)).ok_or(unknown_family)?;
+    let known =
+        FAMILIES.iter().find(|(word, _)| matches_prefix(rest, word)).ok_or(unknown_family)?;
     let Some(rest) = rest.strip_prefix(known.0) else {
-        return if whole { Err(unknown_family) } else { Ok(None) };
+        return if complete { Err(unknown_family) } else { Ok(None) };
     };
     if let Family::Unknown = known.1 {
-        // Whatever follows is to be skipped.
-        let apart = rest.first().is_none_or(|byte| *byte == b' ');
-        return if apart { Ok(whole.then_some(Header::LOCAL)) } else { Err(unknown_family) };
+        // The rest of the line must be ignored.
+        let is_delimited = rest.first().is_none_or(|byte| *byte == b' ');
+        return if is_delimited {
+            Ok(complete.then_some(Header::LOCAL))
+        } else {
+            Err(unknown_family)
+        };
     }
     if !rest.iter().all(|byte| byte.is_ascii_hexdigit() || b".: ".contains(byte)) {
         return Err(HeaderFault::Malformed("invalid character in an address or port"));
     }
-    if !whole {
+    if !complete {
         return Ok(None);
     }
     let wrong_fields =
@@ -73,7 +78,7 @@ fn parse(line: &[u8], whole: bool) -> Result<Option<Header>, HeaderFault> {
     }))
 }
 
-/// The standard library takes no leading zeros, which some read as octal.
+/// The standard library rejects leading zeros, which some parsers interpret as octal.
 fn ip<T: FromStr + Into<IpAddr>>(text: &str) -> Result<IpAddr, HeaderFault> {
     text.parse::<T>()
         .map(Into::into)
@@ -81,8 +86,8 @@ fn ip<T: FromStr + Into<IpAddr>>(text: &str) -> Result<IpAddr, HeaderFault> {
 }
 
 fn port(text: &str) -> Result<u16, HeaderFault> {
-    let plain = text == "0" || !text.starts_with('0');
+    let no_leading_zero = text == "0" || !text.starts_with('0');
     let digits = text.bytes().all(|byte| byte.is_ascii_digit());
-    let port = text.parse().ok().filter(|_| plain && digits);
+    let port = text.parse().ok().filter(|_| no_leading_zero && digits);
     port.ok_or(HeaderFault::Malformed("port is not a number from 0 to 65535"))
 }

@@ -1,14 +1,14 @@
-//! Version 2: a signature, a command, addresses, and what else the sender knows as TLVs.
+//! Parser for version 2: a signature, a command, addresses and optional TLVs.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use super::{Header, HeaderFault};
 
 pub(super) const SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
-/// Signature, command, family and length.
-pub(super) const FIXED: usize = 16;
-/// Most bytes behind the fixed part, as far as we keep them.
-const LONGEST: usize = 4096;
+/// Length of the signature, command, family and length fields.
+pub(super) const FIXED_LEN: usize = 16;
+/// Maximum accepted length after the fixed part.
+const MAX_PAYLOAD_LEN: usize = 4096;
 
 pub(super) const LOCAL: u8 = 0x20;
 pub(super) const PROXY: u8 = 0x21;
@@ -18,7 +18,7 @@ pub(super) const TCP6: u8 = 0x21;
 const UNIX: u8 = 0x31;
 const CRC32C: u8 = 0x03;
 
-/// Reads a header, which begins with as much of [`SIGNATURE`] as is there.
+/// Parses a header. The caller has checked that the input so far matches [`SIGNATURE`].
 pub(super) fn read(bytes: &[u8]) -> Result<Option<(Header, usize)>, HeaderFault> {
     let Some(&command) = bytes.get(12) else { return Ok(None) };
     match command {
@@ -27,27 +27,27 @@ pub(super) fn read(bytes: &[u8]) -> Result<Option<(Header, usize)>, HeaderFault>
         _ => return Err(HeaderFault::Malformed("unknown version")),
     }
     let Some(&family) = bytes.get(13) else { return Ok(None) };
-    let addresses = if command == LOCAL { 0 } else { size(family)? };
-    let Some(length) = bytes.get(14..FIXED) else { return Ok(None) };
+    let addresses = if command == LOCAL { 0 } else { address_block_len(family)? };
+    let Some(length) = bytes.get(14..FIXED_LEN) else { return Ok(None) };
     let length = usize::from(u16::from_be_bytes([length[0], length[1]]));
-    if length > LONGEST {
+    if length > MAX_PAYLOAD_LEN {
         return Err(HeaderFault::TooLarge);
     }
     if length < addresses {
         return Err(HeaderFault::Malformed("truncated address block"));
     }
-    let Some(whole) = bytes.get(..FIXED + length) else { return Ok(None) };
-    // The sender's own connection, a health check: all that follows is to be skipped.
+    let Some(encoded) = bytes.get(..FIXED_LEN + length) else { return Ok(None) };
+    // For `LOCAL` connections, such as health checks, the rest of the header must be ignored.
     if command == LOCAL {
-        return Ok(Some((Header::LOCAL, whole.len())));
+        return Ok(Some((Header::LOCAL, encoded.len())));
     }
-    let (addresses, more) = whole[FIXED..].split_at(addresses);
-    verify(whole, more)?;
-    Ok(Some((header(family, addresses), whole.len())))
+    let (addresses, tail) = encoded[FIXED_LEN..].split_at(addresses);
+    verify(encoded, tail)?;
+    Ok(Some((header(family, addresses), encoded.len())))
 }
 
-/// Bytes of the addresses of `family`.
-fn size(family: u8) -> Result<usize, HeaderFault> {
+/// Returns the length of the address block for `family`.
+fn address_block_len(family: u8) -> Result<usize, HeaderFault> {
     match family {
         UNSPECIFIED => Ok(0),
         TCP4 => Ok(12),
@@ -67,7 +67,7 @@ fn header(family: u8, addresses: &[u8]) -> Header {
     Header { source, destination, local: false }
 }
 
-/// Two addresses of `N` bytes each, then their ports.
+/// Parses two `N`-byte addresses followed by their ports.
 fn pair<const N: usize>(
     bytes: &[u8],
     ip: impl Fn([u8; N]) -> IpAddr,
@@ -81,39 +81,38 @@ fn pair<const N: usize>(
     Some((address(source, from), address(destination, to)))
 }
 
-/// Goes through the TLVs at the end of the header, whose lengths must add up, and verifies the
-/// checksum when there is one. Nothing else in them is used.
-fn verify(whole: &[u8], tlvs: &[u8]) -> Result<(), HeaderFault> {
+/// Checks the TLV lengths, and the checksum if there is one. Other TLVs are ignored.
+fn verify(encoded: &[u8], tlvs: &[u8]) -> Result<(), HeaderFault> {
     let (mut rest, mut sum) = (tlvs, None);
-    while let [kind, more @ ..] = rest {
-        let cut = HeaderFault::Malformed("TLV lengths do not match the header length");
-        let (length, more) = more.split_first_chunk::<2>().ok_or(cut)?;
+    while let [kind, tail @ ..] = rest {
+        let truncated = HeaderFault::Malformed("TLV lengths do not match the header length");
+        let (length, tail) = tail.split_first_chunk::<2>().ok_or(truncated)?;
         let length = usize::from(u16::from_be_bytes(*length));
-        let (value, more) = more.split_at_checked(length).ok_or(cut)?;
+        let (value, tail) = tail.split_at_checked(length).ok_or(truncated)?;
         if *kind == CRC32C {
             let value = <[u8; 4]>::try_from(value);
             let value = value.map_err(|_| HeaderFault::Malformed("invalid checksum length"))?;
-            let at = whole.len() - more.len() - 4;
+            let at = encoded.len() - tail.len() - 4;
             if sum.replace((at, u32::from_be_bytes(value))).is_some() {
                 return Err(HeaderFault::Malformed("duplicate checksum"));
             }
         }
-        rest = more;
+        rest = tail;
     }
     match sum {
-        Some((at, sum)) if sum != checksum(whole, at) => Err(HeaderFault::Checksum),
+        Some((at, sum)) if sum != checksum(encoded, at) => Err(HeaderFault::Checksum),
         _ => Ok(()),
     }
 }
 
-/// The checksum of a header whose own four bytes, at `at`, count as zero.
-pub(super) fn checksum(whole: &[u8], at: usize) -> u32 {
-    let sum = crc32c(u32::MAX, &whole[..at]);
+/// Computes the header's checksum, treating the four checksum bytes at offset `at` as zero.
+pub(super) fn checksum(encoded: &[u8], at: usize) -> u32 {
+    let sum = crc32c(u32::MAX, &encoded[..at]);
     let sum = crc32c(sum, &[0; 4]);
-    !crc32c(sum, &whole[at + 4..])
+    !crc32c(sum, &encoded[at + 4..])
 }
 
-/// Bit by bit: a header is short, and few senders have a checksum in it.
+/// A bitwise implementation is enough, because headers are short and rarely have a checksum.
 fn crc32c(sum: u32, bytes: &[u8]) -> u32 {
     bytes.iter().fold(sum, |sum, byte| {
         (0..8).fold(sum ^ u32::from(*byte), |sum, _| (sum >> 1) ^ (0x82f6_3b78 * (sum & 1)))
@@ -125,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_checksum_is_that_of_the_castagnoli_polynomial() {
+    fn crc32c_matches_the_standard_check_value() {
         assert_eq!(!crc32c(u32::MAX, b"123456789"), 0xe306_9283);
     }
 }

@@ -1,11 +1,9 @@
-//! Waking once for many segments: the source of a long bulk is told to wake us only when
-//! [`BATCH`] bytes are there (`SO_RCVLOWAT`). Waking for every segment was a quarter of what bulk
-//! cost.
+//! Batches wakeups during long transfers by setting `SO_RCVLOWAT` to [`BATCH_SIZE`] bytes. Waking for
+//! every segment accounts for 25% of the CPU cost of a bulk transfer.
 //!
-//! Bytes of a source that pauses before there are so many would lie in its queue for ever, so there
-//! is a timer: when it fires, any byte wakes us again, and as much again must be carried before
-//! batching is tried another time. So a stream of short bursts loses [`BATCH_TIMEOUT`] a few times
-//! in its life, not once per burst.
+//! If the sender pauses in the middle of a batch, a timer restores the normal watermark so that the
+//! data is not stranded. Batching is retried only after the total transferred has doubled. A bursty
+//! stream is therefore delayed by [`BATCH_TIMEOUT`] a few times in total, not once per burst.
 
 use std::future::Future;
 use std::io;
@@ -19,45 +17,46 @@ use tokio::time::{Sleep, sleep};
 
 use crate::base::time;
 
-/// Bytes worth waking for.
-const BATCH: libc::c_int = 512 * 1024;
-/// How long they may take to come. Slower than 2 Gbit/s there is little to gain.
+/// The number of bytes that triggers a wakeup.
+const BATCH_SIZE: libc::c_int = 512 * 1024;
+/// Maximum wait for a batch. Below 2 Gbit/s, batching gains little.
 const BATCH_TIMEOUT: Duration = Duration::from_millis(2);
 
-/// Batching of one direction that has carried much.
+/// The batching state of one direction.
 pub(super) struct Batching {
-    on: bool,
-    /// It is tried again when this much was carried.
-    next_at: u64,
-    /// When the source was last found empty.
-    since: Instant,
+    enabled: bool,
+    /// The byte count at which batching is retried.
+    retry_at: u64,
+    /// When the source was last drained.
+    drained_at: Instant,
     timer: Pin<Box<Sleep>>,
 }
 
 impl Batching {
-    /// Not on yet. Must be called on a runtime.
+    /// Creates the state with batching off. Requires a Tokio runtime.
     pub(super) fn new() -> Self {
         Batching {
-            on: false,
-            next_at: 0,
-            since: time::now(),
+            enabled: false,
+            retry_at: 0,
+            drained_at: time::now(),
             timer: Box::pin(sleep(BATCH_TIMEOUT)),
         }
     }
 
-    /// The source is empty for now, after `moved` bytes: has it wake us for a whole batch only.
+    /// Starts waiting for a full batch after the source has been drained. `moved` is the total
+    /// transferred so far.
     pub(super) fn expect(&mut self, from: &TcpStream, moved: u64) {
-        if !self.on && moved >= self.next_at {
-            self.on = set_low_watermark(from, BATCH).is_ok();
+        if !self.enabled && moved >= self.retry_at {
+            self.enabled = set_low_watermark(from, BATCH_SIZE).is_ok();
         }
-        self.since = time::now();
+        self.drained_at = time::now();
     }
 
-    /// While the source is waited for: gives up when the batch takes too long. The timer is set
-    /// anew only when it fires, for setting it can cost a call.
+    /// Stops batching if the batch takes too long. The timer is rearmed only when it fires, because
+    /// rearming can cost a system call.
     pub(super) fn poll_timeout(&mut self, cx: &mut Context<'_>, from: &TcpStream, moved: u64) {
-        while self.on && self.timer.as_mut().poll(cx).is_ready() {
-            let due = self.since + BATCH_TIMEOUT;
+        while self.enabled && self.timer.as_mut().poll(cx).is_ready() {
+            let due = self.drained_at + BATCH_TIMEOUT;
             if due <= time::now() {
                 self.stop(from, moved);
             } else {
@@ -66,21 +65,20 @@ impl Batching {
         }
     }
 
-    /// Any byte wakes us again; if there are some, the kernel does so now.
+    /// Restores the normal watermark. The kernel wakes the task immediately if data is queued.
     pub(super) fn stop(&mut self, from: &TcpStream, moved: u64) {
-        if self.on {
-            self.on = false;
-            self.next_at = moved.saturating_mul(2);
-            // It was possible to set, so it is possible to set back.
+        if self.enabled {
+            self.enabled = false;
+            self.retry_at = moved.saturating_mul(2);
+            // Setting the option succeeded before, so this cannot reasonably fail.
             let _ = set_low_watermark(from, 1);
         }
     }
 }
 
-/// Sets `SO_RCVLOWAT`, which socket2 does not know.
+/// Sets `SO_RCVLOWAT`, which socket2 does not support.
 fn set_low_watermark(socket: &TcpStream, bytes: libc::c_int) -> io::Result<()> {
-    // SAFETY: the kernel reads one c_int from where it is pointed, and `bytes` lives through the
-    // call.
+    // SAFETY: the kernel reads one `c_int`, and `bytes` outlives the call.
     let result = unsafe {
         libc::setsockopt(
             socket.as_raw_fd(),
@@ -111,11 +109,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_few_bytes_wait_for_more_only_until_the_batch_times_out() {
+    async fn partial_batch_is_delivered_after_the_timeout() {
         let (near, mut far) = pair().await;
         let mut batching = Batching::new();
         batching.expect(&near, 1000);
-        assert!(batching.on);
+        assert!(batching.enabled);
         far.write_all(b"a tail").await.unwrap();
         let unwatched = timeout(BATCH_TIMEOUT * 10, near.readable()).await;
         assert!(unwatched.is_err(), "woken for less than a batch");
@@ -126,15 +124,15 @@ mod tests {
             near.poll_read_ready(cx).map(|ready| ready.unwrap())
         });
         timeout(Duration::from_secs(5), watched).await.expect("the tail is never read");
-        assert!(!batching.on);
+        assert!(!batching.enabled);
         batching.expect(&near, 1999);
-        assert!(!batching.on, "tried again too soon");
+        assert!(!batching.enabled, "tried again too soon");
         batching.expect(&near, 2000);
-        assert!(batching.on, "never tried again");
+        assert!(batching.enabled, "never tried again");
     }
 
     #[tokio::test]
-    async fn an_end_wakes_at_once() {
+    async fn eof_wakes_the_reader_immediately() {
         let (near, far) = pair().await;
         let mut batching = Batching::new();
         batching.expect(&near, 1000);

@@ -1,9 +1,9 @@
-//! What comes between the end of a relay and the closing of its connections.
+//! Closing of connections after a relay has ended.
 //!
-//! An orderly end needs nothing. A connection that loses its partner without one is reset, and
-//! before that its peer gets what it was sent so far: a reset throws the send queue away, and a
-//! whole answer may lie there. A server that refuses an upload answers and closes, and its kernel
-//! resets the connection over what it has not read.
+//! A clean end needs no special handling. If one side fails, the other is reset, but only after its
+//! send queue has drained, because a reset discards the queue and it may contain a complete
+//! response. For example, a server that rejects an upload responds and closes, and its kernel then
+//! sends a reset because of the unread data.
 
 use std::os::fd::AsRawFd;
 use std::time::Duration;
@@ -18,15 +18,15 @@ use super::liveness::is_closed;
 use super::transport::MaybeTlsStream;
 use super::{RelayEnd, Side};
 
-/// Interval at which a send queue is read, at first; the kernel does not signal when it is empty.
+/// Initial interval for polling a send queue. The kernel does not signal when the queue is empty.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The same for a queue that takes long.
+/// Maximum polling interval for a queue that drains slowly.
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a peer may take nothing before the wait for it ends.
+/// How long to wait for a peer that makes no progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Closes both connections after a relay came to `end`, each with what is held for it: that of a
-/// side which failed at once, while the other one still gets what it was sent.
+/// Closes both connections and drops the guard paired with each. A failed side is closed
+/// immediately, and the other side once its send queue has drained.
 pub(crate) async fn close_both<C, U>(
     end: RelayEnd,
     client: (MaybeTlsStream, C),
@@ -46,7 +46,7 @@ pub(crate) async fn close_both<C, U>(
     end
 }
 
-/// The side that is left when the other one failed.
+/// Returns the socket of the side that did not fail.
 pub(super) fn surviving<'a>(
     end: &RelayEnd,
     client: Option<&'a TcpStream>,
@@ -59,24 +59,23 @@ pub(super) fn surviving<'a>(
     }
 }
 
-/// Waits until the peer of `socket` has all that it was sent, or takes nothing more.
+/// Waits until the peer has acknowledged all data, has stalled or has disconnected.
 pub(super) async fn await_delivery(socket: &TcpStream) {
-    let began = time::now();
-    let (mut least, mut since) = (usize::MAX, began);
+    let started = time::now();
+    let (mut min_unsent, mut last_progress) = (usize::MAX, started);
     loop {
         let (now, unsent) = (time::now(), unsent(socket));
-        if unsent < least {
-            (least, since) = (unsent, now);
+        if unsent < min_unsent {
+            (min_unsent, last_progress) = (unsent, now);
         }
-        if unsent == 0 || now.duration_since(since) >= STALL_TIMEOUT || is_closed(socket) {
+        if unsent == 0 || now.duration_since(last_progress) >= STALL_TIMEOUT || is_closed(socket) {
             return;
         }
-        sleep((now.duration_since(began) / 8).clamp(POLL_INTERVAL, MAX_POLL_INTERVAL)).await;
+        sleep((now.duration_since(started) / 8).clamp(POLL_INTERVAL, MAX_POLL_INTERVAL)).await;
     }
 }
 
-/// Marks the connections that `end` leaves without an end of their own: they are reset when they
-/// are closed.
+/// Configures the sockets that were cut off by `end` to send a reset when they are closed.
 pub(super) fn reset_cut_off(
     end: &RelayEnd,
     client: Option<&TcpStream>,
@@ -85,7 +84,7 @@ pub(super) fn reset_cut_off(
     let was_cut = |side: Side| match end {
         RelayEnd::Done { .. } => false,
         RelayEnd::Idle => true,
-        // A side that broke its TLS may still have to be sent the alert.
+        // After a TLS error, the alert may still have to be delivered.
         RelayEnd::Failed { side: failed, .. } if side == *failed => end.broken_tls().is_none(),
         RelayEnd::Failed { after_its_end, .. } => !after_its_end,
     };
@@ -96,16 +95,16 @@ pub(super) fn reset_cut_off(
     }
 }
 
-/// Has `socket` reset when it is closed, so that its peer knows that it was cut off.
+/// Makes `socket` send a reset when it is closed, so that the peer can detect the truncation.
 pub(crate) fn reset_on_close(socket: &TcpStream) {
-    // A socket that refuses the option is gone already.
+    // This fails only if the connection has already closed.
     let _ = SockRef::from(socket).set_linger(Some(Duration::ZERO));
 }
 
-/// Bytes that the peer has not acknowledged yet; 0 when that is not known.
+/// Returns the number of bytes that the peer has not acknowledged, or 0 if that is unknown.
 pub(super) fn unsent(socket: &TcpStream) -> usize {
     let mut bytes: libc::c_int = 0;
-    // SAFETY: TIOCOUTQ writes one c_int, and `bytes` is one that lives through the call.
+    // SAFETY: `TIOCOUTQ` writes one `c_int`, and `bytes` outlives the call.
     let result = unsafe { libc::ioctl(socket.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
     if result == 0 { usize::try_from(bytes).unwrap_or(0) } else { 0 }
 }

@@ -1,7 +1,8 @@
-//! One direction of a relay: read, pass on, and keep aside what the other side cannot take yet.
+//! One direction of a relay. It reads, writes, and buffers whatever the destination cannot accept
+//! yet.
 //!
 //! ```text
-//!   Open ── end read ──▶ Ending ── all passed on, end passed on ──▶ Over
+//! Open ── EOF read ──▶ Ending ── data and EOF forwarded ──▶ Over
 //! ```
 
 use std::io;
@@ -16,39 +17,40 @@ use super::pace::{Pace, Pacers};
 use super::splice::{self, PIPE_SIZE, Pipe};
 use super::transport::RelayIo;
 
-/// Bytes that a direction moves before it lets other connections of the thread have their turn.
+/// Bytes to transfer before yielding to the thread's other connections.
 pub(super) const TURN: usize = 512 * 1024;
-/// A direction that has carried this much may move in bulk…
-const BULK_AFTER: u64 = 1024 * 1024;
-/// …when reads come at least this full; small messages are cheaper to copy than to splice.
-const BULK_READ: usize = 32 * 1024;
-/// A direction that has carried this much may wait for whole batches.
-const BATCHES_AFTER: u64 = 16 * 1024 * 1024;
-/// A splice that brings less than this ends the bulk.
-const BULK_LEAST: usize = 8 * 1024;
+/// Bytes that a direction must transfer before it may switch to `splice`.
+const SPLICE_THRESHOLD: u64 = 1024 * 1024;
+/// Minimum read size for switching to `splice`. Small messages are cheaper to copy.
+const SPLICE_MIN_READ: usize = 32 * 1024;
+/// Bytes that a direction must transfer before it batches wakeups.
+const BATCHING_THRESHOLD: u64 = 16 * 1024 * 1024;
+/// A splice smaller than this switches back to copying.
+const MIN_SPLICE_LEN: usize = 8 * 1024;
 
-/// Why bytes could not be carried on.
+/// The reason that a transfer failed.
 #[derive(Debug)]
 pub(crate) enum TransferError {
-    /// The side that they come from failed.
+    /// Reading from the source failed.
     Read(io::Error),
-    /// The side that they go to failed.
+    /// Writing to the destination failed.
     Write(io::Error),
-    /// The source has ended before what it had to send. Not for a relay, where any end is right.
+    /// The source ended before the expected length. This does not apply to raw relays, where EOF is
+    /// always valid.
     Truncated,
-    /// What came is not what had to come.
+    /// The source sent invalid data.
     Invalid(io::Error),
 }
 
-/// Whether a write failed because its socket was reset before it had ended. The kernel tells that
-/// once; reading the socket ends afterwards as if in order.
+/// Whether a write error means that the peer reset the connection before closing it. The kernel
+/// reports a reset only once, and later reads look like a clean EOF.
 pub(super) fn is_reset(error: &io::Error) -> bool {
     !matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::NotConnected)
 }
 
-/// Whether `bytes` that are to come are enough to move them in bulk.
+/// Whether a transfer of this size is large enough to splice.
 fn is_bulk(bytes: u64) -> bool {
-    bytes >= BULK_AFTER
+    bytes >= SPLICE_THRESHOLD
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,9 +60,9 @@ enum Stage {
     Over,
 }
 
-/// What the other side could not take at once.
+/// Data that the destination has not accepted yet.
 enum Stash {
-    Bytes { bytes: Box<[u8]>, passed: usize },
+    Bytes { bytes: Box<[u8]>, offset: usize },
     Piped(Pipe),
 }
 
@@ -68,10 +70,10 @@ enum Stash {
 pub(super) struct Direction<'a> {
     stage: Stage,
     ended: bool,
-    /// Its source was reset, which a write to that socket has reported.
+    /// Whether a write to the source's socket reported a reset.
     reset: bool,
-    /// Something waits for the other side to take it.
-    stuck: bool,
+    /// Whether data is waiting for the destination to become writable.
+    blocked: bool,
     bulk: bool,
     moved: u64,
     stash: Option<Box<Stash>>,
@@ -85,7 +87,7 @@ impl<'a> Direction<'a> {
             stage: Stage::Open,
             ended: false,
             reset: false,
-            stuck: false,
+            blocked: false,
             bulk: false,
             moved: 0,
             stash: None,
@@ -94,63 +96,65 @@ impl<'a> Direction<'a> {
         }
     }
 
-    /// Holds it to the pace of `pacers`, with what has moved so far.
+    /// Applies `pacers` and charges them for the bytes transferred so far.
     pub(super) fn set_pacers(&mut self, pacers: Pacers<'a>) {
         self.pace = Pace::of(pacers).map(Box::new);
         self.charge(usize::try_from(self.moved).unwrap_or(usize::MAX));
     }
 
-    /// Nothing that was taken waits for the other side.
+    /// Whether no data is buffered for the destination.
     pub(super) fn is_empty(&self) -> bool {
         self.stash.is_none()
     }
 
-    /// Records that `length` bytes are to come, so that many go in bulk from the first one.
+    /// Announces that `length` bytes will follow, so that a large transfer is spliced from the
+    /// start.
     pub(super) fn expect_length(&mut self, length: u64) {
         self.bulk = is_bulk(length);
     }
 
-    /// Nothing more will move.
+    /// Whether this direction has finished.
     pub(super) fn is_over(&self) -> bool {
         self.stage == Stage::Over
     }
 
-    /// Its source has sent its end.
+    /// Whether EOF has been read from the source.
     pub(super) fn has_ended(&self) -> bool {
         self.ended
     }
 
-    /// Records that its source was reset: an end that is read from now on is none.
+    /// Records that the source was reset, so that a later EOF counts as truncation.
     pub(super) fn record_reset(&mut self) {
         self.reset = !self.ended;
     }
 
-    /// Its source was reset before its end was read.
+    /// Whether the source was reset before EOF.
     pub(super) fn was_reset(&self) -> bool {
         self.reset
     }
 
-    /// Something waits for the other side to take it; nothing is read meanwhile.
+    /// Whether reading is paused because the destination is not writable.
     pub(super) fn is_stuck(&self) -> bool {
-        self.stuck
+        self.blocked
     }
 
-    /// Bytes delivered.
+    /// Returns the number of bytes written to the destination.
     pub(super) fn moved(&self) -> u64 {
         self.moved
     }
 
-    /// Moves what can be moved now. `last`: the other direction is over in order, so that closing
-    /// signals the end and no call is spent on it. Sets `active` when anything moved.
+    /// Transfers as much as possible, and sets `active` if there was progress. `is_last` means that
+    /// the other direction finished cleanly, so closing the socket signals EOF and the `shutdown`
+    /// call can be skipped.
     pub(super) fn poll<F: RelayIo, T: RelayIo>(
         &mut self,
         cx: &mut Context<'_>,
         from: &mut F,
         to: &mut T,
-        last: bool,
+        is_last: bool,
         active: &mut bool,
     ) -> Poll<Result<(), TransferError>> {
-        let polled = self.poll_moving(cx, from, to, last, active);
+        let polled = self.poll_transfer(cx, from, to, is_last, active);
         if polled.is_ready() {
             self.stage = Stage::Over;
             self.stash = None;
@@ -158,36 +162,35 @@ impl<'a> Direction<'a> {
         polled
     }
 
-    fn poll_moving<F: RelayIo, T: RelayIo>(
+    fn poll_transfer<F: RelayIo, T: RelayIo>(
         &mut self,
         cx: &mut Context<'_>,
         from: &mut F,
         to: &mut T,
-        last: bool,
+        is_last: bool,
         active: &mut bool,
     ) -> Poll<Result<(), TransferError>> {
-        let mut turn = TURN;
+        let mut budget = TURN;
         loop {
             ready!(self.poll_flush(cx, to, active)).map_err(TransferError::Write)?;
             match self.stage {
                 Stage::Open => {}
-                Stage::Ending if last && to.close_signals_end() => return Poll::Ready(Ok(())),
+                Stage::Ending if is_last && to.close_signals_end() => return Poll::Ready(Ok(())),
                 Stage::Ending => {
                     return Poll::Ready(match ready!(to.poll_end(cx, from.was_whole(false))) {
                         Err(error) if is_reset(&error) => Err(TransferError::Write(error)),
-                        // A side that cannot be sent an end is gone, and the other direction will
-                        // report it.
+                        // The destination has disconnected, which the other direction will report.
                         _ => Ok(()),
                     });
                 }
                 Stage::Over => return Poll::Ready(Ok(())),
             }
-            if turn == 0 {
+            if budget == 0 {
                 cx.waker().wake_by_ref();
                 return Poll::Pending;
             }
             let read = ready!(self.poll_once(cx, from, to, None, active))?;
-            turn = turn.saturating_sub(read);
+            budget = budget.saturating_sub(read);
             if read == 0 && self.reset && !from.was_whole(true) {
                 return Poll::Ready(Err(TransferError::Read(
                     io::ErrorKind::ConnectionReset.into(),
@@ -200,46 +203,48 @@ impl<'a> Direction<'a> {
         }
     }
 
-    /// Ready when the other side has all that was read.
+    /// Writes all buffered data to the destination.
     pub(super) fn poll_flush<T: RelayIo>(
         &mut self,
         cx: &mut Context<'_>,
         to: &mut T,
         active: &mut bool,
     ) -> Poll<io::Result<()>> {
-        self.stuck = true;
+        self.blocked = true;
         if self.stash.is_some() {
             ready!(self.poll_stash(cx, to, active))?;
         }
         ready!(to.poll_flush(cx))?;
-        self.stuck = false;
+        self.blocked = false;
         Poll::Ready(Ok(()))
     }
 
-    /// Moves what one read brings, after [`Self::poll_flush`]; at most `left` bytes, where it is
-    /// known how many are to come. Zero: the source has ended.
+    /// Transfers the result of one read. Call [`Self::poll_flush`] first. `remaining` is the number of
+    /// bytes remaining, if known. Returns 0 at EOF.
     pub(super) fn poll_once<F: RelayIo, T: RelayIo>(
         &mut self,
         cx: &mut Context<'_>,
         from: &mut F,
         to: &mut T,
-        left: Option<u64>,
+        remaining: Option<u64>,
         active: &mut bool,
     ) -> Poll<Result<usize, TransferError>> {
-        let most = ready!(self.poll_turn(cx, active));
-        let most = left.map_or(most, |left| usize::try_from(left).map_or(most, |n| n.min(most)));
+        let max_len = ready!(self.poll_turn(cx, active));
+        let max_len = remaining.map_or(max_len, |remaining| {
+            usize::try_from(remaining).map_or(max_len, |n| n.min(max_len))
+        });
         let read = match (from.bare(), to.bare()) {
             (Some(from), Some(to)) if self.bulk => {
-                ready!(self.poll_splice(cx, from, to, most, left))?
+                ready!(self.poll_splice(cx, from, to, max_len, remaining))?
             }
-            _ => ready!(self.poll_copy(cx, from, to, most, left))?,
+            _ => ready!(self.poll_copy(cx, from, to, max_len, remaining))?,
         };
         *active = true;
         self.charge(read);
         Poll::Ready(Ok(read))
     }
 
-    /// Ready, with the most bytes to read, when the pacers allow a read.
+    /// Waits until the pacers allow a read, and returns its maximum size.
     pub(super) fn poll_turn(&mut self, cx: &mut Context<'_>, active: &mut bool) -> Poll<usize> {
         match &mut self.pace {
             None => Poll::Ready(usize::MAX),
@@ -256,74 +261,75 @@ impl<'a> Direction<'a> {
         }
     }
 
-    /// Reads into the thread's buffer and writes from it. Zero: the source has ended.
+    /// Copies through the thread's buffer. Returns 0 at EOF.
     fn poll_copy<F: RelayIo, T: RelayIo>(
         &mut self,
         cx: &mut Context<'_>,
         from: &mut F,
         to: &mut T,
-        most: usize,
-        left: Option<u64>,
+        max_len: usize,
+        remaining: Option<u64>,
     ) -> Poll<Result<usize, TransferError>> {
         with_shared_buffer(|shared| {
-            let read = ready!(from.poll_read(cx, shared, most)).map_err(TransferError::Read)?;
+            let read = ready!(from.poll_read(cx, shared, max_len)).map_err(TransferError::Read)?;
             if read == 0 {
                 return Poll::Ready(Ok(0));
             }
             self.pass_on(cx, to, &shared[..read]).map_err(TransferError::Write)?;
-            let much = self.moved >= BULK_AFTER || left.is_some_and(is_bulk);
-            self.bulk = much && read >= BULK_READ;
+            let is_large = self.moved >= SPLICE_THRESHOLD || remaining.is_some_and(is_bulk);
+            self.bulk = is_large && read >= SPLICE_MIN_READ;
             Poll::Ready(Ok(read))
         })
     }
 
-    /// Writes `bytes`, and keeps aside what the other side does not take at once. Nothing must be
-    /// kept from before.
+    /// Writes `bytes` and buffers whatever the destination does not accept. The stash must be
+    /// empty.
     pub(super) fn pass_on<T: RelayIo>(
         &mut self,
         cx: &mut Context<'_>,
         to: &mut T,
         bytes: &[u8],
     ) -> io::Result<()> {
-        let taken = match to.poll_write(cx, bytes) {
-            Poll::Ready(taken) => taken?,
+        let written = match to.poll_write(cx, bytes) {
+            Poll::Ready(written) => written?,
             Poll::Pending => 0,
         };
-        self.moved += taken as u64;
-        if taken < bytes.len() {
-            let bytes = bytes[taken..].into();
-            self.stash = Some(Box::new(Stash::Bytes { bytes, passed: 0 }));
+        self.moved += written as u64;
+        if written < bytes.len() {
+            let bytes = bytes[written..].into();
+            self.stash = Some(Box::new(Stash::Bytes { bytes, offset: 0 }));
         }
         Ok(())
     }
 
-    /// Has `tail` passed on behind all that was taken before.
+    /// Queues `tail` after any buffered data.
     pub(super) fn append(&mut self, tail: &[u8]) {
         if tail.is_empty() {
             return;
         }
         let waiting = match self.stash.as_deref() {
-            Some(Stash::Bytes { bytes, passed }) => &bytes[*passed..],
+            Some(Stash::Bytes { bytes, offset }) => &bytes[*offset..],
             _ => &[],
         };
         let bytes = [waiting, tail].concat().into();
-        self.stash = Some(Box::new(Stash::Bytes { bytes, passed: 0 }));
+        self.stash = Some(Box::new(Stash::Bytes { bytes, offset: 0 }));
     }
 
-    /// Counts `bytes` that were passed on by other means.
+    /// Counts `bytes` that the caller wrote itself.
     pub(super) fn count(&mut self, bytes: usize) {
         self.moved += bytes as u64;
     }
 
-    /// Moves bytes through a pipe of the thread, or as [`Self::poll_copy`] when there is none. The
-    /// pipe goes back as soon as it is empty, so only a slow reader holds one.
+    /// Transfers bytes through one of the thread's pipes, or falls back to [`Self::poll_copy`] if
+    /// none is available. The pipe is returned as soon as it is empty, so only slow readers hold
+    /// one.
     fn poll_splice(
         &mut self,
         cx: &mut Context<'_>,
         from: &mut TcpStream,
         to: &mut TcpStream,
-        most: usize,
-        left: Option<u64>,
+        max_len: usize,
+        remaining: Option<u64>,
     ) -> Poll<Result<usize, TransferError>> {
         loop {
             match from.poll_read_ready(cx) {
@@ -337,39 +343,40 @@ impl<'a> Direction<'a> {
             }
             let Some(mut pipe) = splice::take() else {
                 self.end_batches(from);
-                return self.poll_copy(cx, from, to, most, left);
+                return self.poll_copy(cx, from, to, max_len, remaining);
             };
-            let filled = from.try_io(Interest::READABLE, || pipe.fill(from, most.min(PIPE_SIZE)));
+            let filled =
+                from.try_io(Interest::READABLE, || pipe.fill(from, max_len.min(PIPE_SIZE)));
             let read = match filled {
                 Ok(0) => {
-                    splice::give_back(pipe);
+                    splice::release(pipe);
                     return Poll::Ready(Ok(0));
                 }
                 Ok(read) => read,
                 Err(error) => {
-                    splice::give_back(pipe);
+                    splice::release(pipe);
                     if error.kind() == io::ErrorKind::WouldBlock {
-                        self.expect_batch(from, left);
+                        self.expect_batch(from, remaining);
                         continue;
                     }
-                    if splice::is_refused(&error) {
+                    if splice::is_unsupported(&error) {
                         self.end_batches(from);
-                        return self.poll_copy(cx, from, to, most, left);
+                        return self.poll_copy(cx, from, to, max_len, remaining);
                     }
                     return Poll::Ready(Err(TransferError::Read(error)));
                 }
             };
-            if read < BULK_LEAST {
+            if read < MIN_SPLICE_LEN {
                 self.bulk = false;
                 self.end_batches(from);
             }
             match to.try_io(Interest::WRITABLE, || pipe.empty(to)) {
-                Ok(taken) => self.moved += taken as u64,
+                Ok(written) => self.moved += written as u64,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 Err(error) => return Poll::Ready(Err(TransferError::Write(error))),
             }
-            if pipe.held() == 0 {
-                splice::give_back(pipe);
+            if pipe.buffered() == 0 {
+                splice::release(pipe);
             } else {
                 self.stash = Some(Box::new(Stash::Piped(pipe)));
             }
@@ -377,25 +384,26 @@ impl<'a> Direction<'a> {
         }
     }
 
-    /// The source of a bulk is empty for now. A paced one is not to be batched: it comes in quanta.
-    fn expect_batch(&mut self, from: &TcpStream, left: Option<u64>) {
-        if left.is_some_and(|left| !is_bulk(left)) {
-            // A whole batch may not come any more.
+    /// Enables batching, if appropriate, after the source has been drained. Paced transfers are
+    /// never batched, because they read in small quanta.
+    fn expect_batch(&mut self, from: &TcpStream, remaining: Option<u64>) {
+        if remaining.is_some_and(|remaining| !is_bulk(remaining)) {
+            // The remaining data may not fill a batch.
             self.end_batches(from);
-        } else if self.moved >= BATCHES_AFTER && self.pace.is_none() {
+        } else if self.moved >= BATCHING_THRESHOLD && self.pace.is_none() {
             let batching = self.batching.get_or_insert_with(|| Box::new(Batching::new()));
             batching.expect(from, self.moved);
         }
     }
 
-    /// Copying follows, which is woken by any byte.
+    /// Stops batching, so that any amount of data wakes the task.
     pub(super) fn end_batches(&mut self, from: &TcpStream) {
         if let Some(batching) = &mut self.batching {
             batching.stop(from, self.moved);
         }
     }
 
-    /// Passes on what was kept aside; ready when nothing is left.
+    /// Writes the stash. Ready when it is empty.
     fn poll_stash<T: RelayIo>(
         &mut self,
         cx: &mut Context<'_>,
@@ -403,35 +411,35 @@ impl<'a> Direction<'a> {
         active: &mut bool,
     ) -> Poll<io::Result<()>> {
         while let Some(stash) = &mut self.stash {
-            let (taken, left) = match &mut **stash {
-                Stash::Bytes { bytes, passed } => {
-                    let taken = ready!(to.poll_write(cx, &bytes[*passed..]))?;
-                    if taken == 0 {
+            let (written, remaining) = match &mut **stash {
+                Stash::Bytes { bytes, offset } => {
+                    let written = ready!(to.poll_write(cx, &bytes[*offset..]))?;
+                    if written == 0 {
                         return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
                     }
-                    *passed += taken;
-                    (taken, bytes.len() - *passed)
+                    *offset += written;
+                    (written, bytes.len() - *offset)
                 }
                 Stash::Piped(pipe) => {
-                    // Nothing but a socket was piped to.
+                    // Pipes are only used with socket destinations.
                     let Some(to) = to.socket() else {
                         return Poll::Ready(Err(io::ErrorKind::Unsupported.into()));
                     };
                     ready!(to.poll_write_ready(cx))?;
                     match to.try_io(Interest::WRITABLE, || pipe.empty(to)) {
-                        Ok(taken) => (taken, pipe.held()),
+                        Ok(written) => (written, pipe.buffered()),
                         Err(error) if error.kind() == io::ErrorKind::WouldBlock => continue,
                         Err(error) => return Poll::Ready(Err(error)),
                     }
                 }
             };
-            self.moved += taken as u64;
+            self.moved += written as u64;
             *active = true;
-            if left == 0
+            if remaining == 0
                 && let Some(done) = self.stash.take()
                 && let Stash::Piped(pipe) = *done
             {
-                splice::give_back(pipe);
+                splice::release(pipe);
             }
         }
         Poll::Ready(Ok(()))

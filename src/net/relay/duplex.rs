@@ -1,4 +1,4 @@
-//! Both directions of a relay, its timer, and how it ends.
+//! Drives both directions of a relay and its timer, and determines how the relay ended.
 
 use std::io;
 use std::pin::Pin;
@@ -19,71 +19,73 @@ use super::liveness::{self, Liveness};
 use super::transport::RelayIo;
 use super::{ByteCounter, RelayEnd, RelayOptions, Side};
 
-/// The counter is called at least this often while bytes move.
-const REPORT_EVERY: Duration = Duration::from_secs(1);
+/// Interval between byte count reports while data is flowing.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The backend's socket gets keepalive when the relay is this old: many end before.
-const KEEPALIVE_AFTER: Duration = Duration::from_secs(5);
+/// Delay before keepalive is enabled on the backend socket. Many relays end sooner.
+const KEEPALIVE_DELAY: Duration = Duration::from_secs(5);
 
 /// Both directions of one relay.
 pub(super) struct Duplex<'a, M: ByteCounter> {
     up: Direction<'a>,
     down: Direction<'a>,
-    /// Milliseconds; 0: never. Half the size of a `Duration` and long enough: 49 days.
+    /// The idle timeout in milliseconds, or 0 for none. This is smaller than a `Duration` and
+    /// covers 49 days.
     idle_ms: u32,
     keepalive: Option<&'a Keepalive>,
-    /// Whether the socket to the backend has it already.
+    /// Whether keepalive has been enabled on the backend socket.
     keepalive_set: bool,
     active_at: Instant,
     reported_at: Instant,
     reported: (u64, u64),
-    /// Whether the timer holds the task's waker; `None`: that may be another task by now.
-    timer_wakes: Option<bool>,
-    /// Whether both connections are reset if it is dropped now.
+    /// Whether the timer has the task's waker. `None` if the future may move between tasks.
+    timer_has_waker: Option<bool>,
+    /// Whether dropping the relay resets both connections.
     reset_on_drop: bool,
     first_end: Option<Side>,
-    /// A write towards this side failed; what it had sent before is still passed on. Boxed, for it
-    /// is rare.
-    broken: Option<Box<(Side, io::Error)>>,
+    /// The side that a write failed on. Data already received from it is still forwarded. Boxed
+    /// because it is rare.
+    write_failure: Option<Box<(Side, io::Error)>>,
     counter: &'a M,
 }
 
 impl<'a, M: ByteCounter> Duplex<'a, M> {
-    /// `more`: one pacer more for each way, up and down. `reset_on_drop`: dropping it before its end
-    /// has both connections reset.
+    /// `extra_pacers` adds a pacer to each direction (up, then down). With `reset_on_drop`, dropping an
+    /// unfinished relay resets both connections.
     pub(super) fn new(
         options: &RelayOptions<'a>,
-        more: [Option<&'a Pacer>; 2],
+        extra_pacers: [Option<&'a Pacer>; 2],
         counter: &'a M,
         reset_on_drop: bool,
     ) -> Self {
         let now = time::now();
-        let ([up, down], [more_up, more_down]) = ([options.upload, options.download], more);
+        let ([up, down], [extra_up, extra_down]) =
+            ([options.upload, options.download], extra_pacers);
         Duplex {
-            up: Direction::new([up[0], up[1], more_up]),
-            down: Direction::new([down[0], down[1], more_down]),
+            up: Direction::new([up[0], up[1], extra_up]),
+            down: Direction::new([down[0], down[1], extra_down]),
             idle_ms: millis(options.idle_timeout),
             keepalive: options.keepalive.filter(|keepalive| !keepalive.idle.is_zero()),
             keepalive_set: false,
             active_at: now,
             reported_at: now,
             reported: (0, 0),
-            timer_wakes: options.one_task.then_some(false),
+            timer_has_waker: options.one_task.then_some(false),
             reset_on_drop,
             first_end: None,
-            broken: None,
+            write_failure: None,
             counter,
         }
     }
 
     pub(super) fn timer(&self) -> Option<Sleep> {
         let idle = (self.idle_ms > 0).then(|| self.idle_timeout());
-        let keepalive_due = self.keepalive.map(|keepalive| KEEPALIVE_AFTER.min(keepalive.idle));
+        let keepalive_due = self.keepalive.map(|keepalive| KEEPALIVE_DELAY.min(keepalive.idle));
         let first = idle.into_iter().chain(keepalive_due).min()?;
         Some(sleep_until((self.active_at + first).into()))
     }
 
-    /// Whether dropping it now is to reset both connections, for it has not come to its end.
+    /// Whether the relay is unfinished and must reset both connections when dropped.
     pub(super) fn resets_on_drop(&self) -> bool {
         self.reset_on_drop
     }
@@ -120,12 +122,12 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
             self.counter.progress(self.active_at);
         }
         let mut active = false;
-        let last = self.down.is_over() && self.broken.is_none();
-        let up = self.up.poll(cx, client, upstream, last, &mut active);
-        let up = self.record_broken(Side::Upstream, up);
-        let last = self.up.is_over() && self.broken.is_none();
-        let down = self.down.poll(cx, upstream, client, last, &mut active);
-        let down = self.record_broken(Side::Client, down);
+        let is_last = self.down.is_over() && self.write_failure.is_none();
+        let up = self.up.poll(cx, client, upstream, is_last, &mut active);
+        let up = self.record_write_failure(Side::Upstream, up);
+        let is_last = self.up.is_over() && self.write_failure.is_none();
+        let down = self.down.poll(cx, upstream, client, is_last, &mut active);
+        let down = self.record_write_failure(Side::Client, down);
         if active {
             self.record_activity();
         }
@@ -136,10 +138,10 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
         }
     }
 
-    /// Records that `side` takes nothing any more; an error of reading is returned. What the side
-    /// had sent before may still lie in our receive queue and is passed on: a server that answers
-    /// early and closes has its answer delivered.
-    fn record_broken(
+    /// Records a write error on `side`, or returns a read error. After a write error, data from
+    /// that side may still be in the receive queue. It is forwarded, so that the response of a
+    /// server that replies early and closes is delivered.
+    fn record_write_failure(
         &mut self,
         side: Side,
         polled: Poll<Result<(), TransferError>>,
@@ -148,7 +150,7 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
             Poll::Ready(Err(TransferError::Read(error))) => Some(error),
             Poll::Ready(Err(TransferError::Write(error))) => {
                 self.record_error(side, &error);
-                self.broken.get_or_insert_with(|| Box::new((side, error)));
+                self.write_failure.get_or_insert_with(|| Box::new((side, error)));
                 None
             }
             _ => None,
@@ -161,7 +163,7 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
         }
     }
 
-    /// The direction that carries what `side` sends.
+    /// Returns the direction that carries data from `side`.
     fn sent_by(&mut self, side: Side) -> &mut Direction<'a> {
         match side {
             Side::Client => &mut self.up,
@@ -169,8 +171,8 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
         }
     }
 
-    /// How the relay ended, if it is over after both directions were polled; `up` and `down` are
-    /// their errors of reading.
+    /// Returns the result if the relay has finished. `up` and `down` are the read errors from the
+    /// last poll.
     fn end(&mut self, up: Option<io::Error>, down: Option<io::Error>) -> Option<RelayEnd> {
         let (client, upstream) = (up.map(|e| (Side::Client, e)), down.map(|e| (Side::Upstream, e)));
         if let Some((side, error)) = client.or(upstream) {
@@ -179,9 +181,9 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
         if !(self.up.is_over() && self.down.is_over()) {
             return None;
         }
-        Some(match self.broken.take() {
-            Some(broken) => {
-                let (side, error) = *broken;
+        Some(match self.write_failure.take() {
+            Some(write_failure) => {
+                let (side, error) = *write_failure;
                 self.failed(side, error)
             }
             None => RelayEnd::Done { first: self.first_end.unwrap_or(Side::Client) },
@@ -189,12 +191,13 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
     }
 
     fn failed(&mut self, side: Side, error: io::Error) -> RelayEnd {
-        let (side, error) = self.broken.take().map_or((side, error), |broken| *broken);
+        let (side, error) =
+            self.write_failure.take().map_or((side, error), |write_failure| *write_failure);
         RelayEnd::Failed { side, after_its_end: self.sent_by(side).has_ended(), error }
     }
 
-    /// Attributes a failure to the side that caused it: when the stream of one side is truncated,
-    /// the other is told so and fails as well.
+    /// Attributes a failure to the side that caused it. When one side's stream is truncated, the
+    /// truncation is forwarded and makes the other side fail too.
     fn blame_first_end<C: RelayIo, U: RelayIo>(
         &self,
         end: RelayEnd,
@@ -221,7 +224,7 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
         // The first bytes from the backend show that it is serving, which load balancing needs to
         // know even if the session then stays idle.
         let is_first_reply = self.reported.1 == 0 && self.down.moved() > 0;
-        if is_first_reply || now.duration_since(self.reported_at) >= REPORT_EVERY {
+        if is_first_reply || now.duration_since(self.reported_at) >= REPORT_INTERVAL {
             self.reported_at = now;
             self.report();
         }
@@ -245,7 +248,8 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
         }
     }
 
-    /// Activity does not touch the timer: when it fires, it is set to what is left.
+    /// Activity does not reset the timer. Instead, the timer is rearmed for the remaining time when
+    /// it fires.
     fn poll_timer(
         &mut self,
         cx: &mut Context<'_>,
@@ -254,11 +258,11 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
         timer: Pin<&mut Option<Sleep>>,
     ) -> Poll<RelayEnd> {
         let Some(mut timer) = timer.as_pin_mut() else { return Poll::Pending };
-        // Once polled it holds the task's waker, and need not be polled until it has fired.
-        if self.timer_wakes == Some(true) && !timer.is_elapsed() {
+        // The timer already has the task's waker, so it need not be polled until it fires.
+        if self.timer_has_waker == Some(true) && !timer.is_elapsed() {
             return Poll::Pending;
         }
-        self.timer_wakes = self.timer_wakes.map(|_| true);
+        self.timer_has_waker = self.timer_has_waker.map(|_| true);
         loop {
             ready!(timer.as_mut().poll(cx));
             let now = time::now();
@@ -280,9 +284,9 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
         }
     }
 
-    /// Finds peers that are gone without a sign, or with one that no read would meet: nothing more
-    /// is read from a side that has ended, and a side is not read while the other one takes
-    /// nothing. Returns the time until the next check.
+    /// Detects dead peers that no read would reveal: a peer that vanished silently, or one that is
+    /// not being read because it has half-closed or the other side is applying backpressure.
+    /// Returns the time until the next check.
     fn check_peers(
         &mut self,
         keepalive: &Keepalive,
@@ -293,14 +297,15 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
         if !std::mem::replace(&mut self.keepalive_set, true)
             && let Some(upstream) = upstream
         {
-            // A socket that refuses the option is gone already.
+            // This fails only if the connection has already closed.
             let _ = keepalive.apply(&SockRef::from(upstream));
         }
         let keepalive = keepalive.as_set();
-        let resting = now.duration_since(self.active_at) >= keepalive.interval;
-        let unread = [&self.up, &self.down].iter().any(|sent| sent.is_over() || sent.is_stuck());
+        let is_idle = now.duration_since(self.active_at) >= keepalive.interval;
+        let reads_paused =
+            [&self.up, &self.down].iter().any(|sent| sent.is_over() || sent.is_stuck());
         let mut next = keepalive.idle;
-        if unread {
+        if reads_paused {
             next = next.min(keepalive.interval);
         }
         for (side, socket) in [(Side::Client, client), (Side::Upstream, upstream)] {
@@ -314,25 +319,25 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
                 Liveness::Dead => io::ErrorKind::TimedOut.into(),
                 Liveness::Closed => match socket.take_error() {
                     Ok(Some(error)) => error,
-                    // The error was reported already.
+                    // An earlier call has already consumed the error.
                     _ => io::ErrorKind::BrokenPipe.into(),
                 },
             };
-            // It sent all that it had, and its end: that may still lie in our receive queue.
+            // The peer closed cleanly, and its remaining data may still be in the receive queue.
             if state == Liveness::Closed && !is_reset(&error) && !self.sent_by(side).is_over() {
                 next = next.min(keepalive.interval);
                 continue;
             }
             self.record_error(side, &error);
             let sent = self.sent_by(side);
-            // What it had sent to its end is still passed on, and so is the rest of a truncated
-            // stream while the other side takes it.
+            // Keep forwarding a complete stream. Forward the rest of a truncated stream only while
+            // the other side keeps reading.
             let truncated =
-                sent.was_reset() && (state == Liveness::Dead || resting && sent.is_stuck());
+                sent.was_reset() && (state == Liveness::Dead || is_idle && sent.is_stuck());
             if sent.is_over() || truncated {
                 return Err(self.failed(side, error));
             }
-            self.broken.get_or_insert_with(|| Box::new((side, error)));
+            self.write_failure.get_or_insert_with(|| Box::new((side, error)));
         }
         Ok(next)
     }
@@ -344,7 +349,7 @@ impl<M: ByteCounter> Drop for Duplex<'_, M> {
     }
 }
 
-/// Rounded up, so that no timeout becomes none.
+/// Rounds up, so that a short timeout does not become 0, which means "disabled".
 fn millis(timeout: Duration) -> u32 {
     u32::try_from(timeout.as_nanos().div_ceil(1_000_000)).unwrap_or(u32::MAX)
 }

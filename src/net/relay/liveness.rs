@@ -1,10 +1,9 @@
-//! Whether the peer of a socket still lives, by what the kernel knows of it (`TCP_INFO`).
+//! Detects dead peers from the kernel's `TCP_INFO`.
 //!
-//! Keepalive asks a silent peer, but not while bytes for it are under way: then the kernel only
-//! repeats them, for a quarter of an hour. `TCP_USER_TIMEOUT` would end that sooner, and with it
-//! every connection whose peer lives and takes nothing, such as a download that is paused. The
-//! kernel's figures tell the two apart: a peer that lives answers what is repeated, also when its
-//! window is shut.
+//! Keepalive probes are not sent while data is in flight; the kernel just retransmits for about 15
+//! minutes. `TCP_USER_TIMEOUT` would give up sooner, but would also drop live peers that have
+//! stopped reading, such as a paused download. `TCP_INFO` distinguishes the two, because a live
+//! peer acknowledges retransmissions even when its window is closed.
 
 use std::time::Duration;
 
@@ -14,67 +13,67 @@ use tokio::net::TcpStream;
 use crate::net::Keepalive;
 use crate::net::tcp_info::tcp_info;
 
-/// `TCP_ESTABLISHED` of the kernel's states: neither side has ended.
+/// The kernel state `TCP_ESTABLISHED`, in which neither side has closed.
 const ESTABLISHED: u8 = 1;
-/// `TCP_CLOSE` of the kernel's states.
+/// The kernel state `TCP_CLOSE`.
 const CLOSED: u8 = 7;
-/// So many segments in a row without an answer are more than a loss on the way.
-const UNANSWERED: u8 = 2;
+/// This many consecutive unanswered segments indicate more than ordinary packet loss.
+const MAX_UNANSWERED: u8 = 2;
 
-/// What the kernel knows of a connection.
+/// The relevant fields of `TCP_INFO`.
 #[derive(Clone, Copy, Debug, Default)]
 struct TcpState {
-    /// It was reset, or given up.
+    /// Whether the connection was reset or timed out.
     closed: bool,
     /// Segments that the peer has not acknowledged.
     unacked: u32,
-    /// Times that the first of them was repeated in vain.
+    /// Unanswered retransmissions of the oldest segment.
     retransmits: u8,
-    /// Probes in vain, of keepalive or of a window that is shut.
+    /// Unanswered keepalive or zero-window probes.
     probes: u8,
-    /// Until the next repetition.
+    /// The retransmission timeout.
     rto: Duration,
-    /// Since the peer last sent anything.
-    silent: Duration,
+    /// Time since the peer last sent anything.
+    silence: Duration,
 }
 
 /// The state of a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Liveness {
-    /// The connection is no more: the socket has an error, or had one.
+    /// The connection is closed. The socket has an error, or had one.
     Closed,
-    /// It answers nothing.
+    /// The peer is unresponsive.
     Dead,
-    /// Nothing speaks against it; to be checked again after this time.
+    /// The peer appears to be alive. Check again after this delay.
     Alive(Duration),
 }
 
-/// Checks the peer of `socket`, whose keepalive is as [`Keepalive::as_set`] gives it. One system
-/// call while the peer lives.
+/// Checks the peer of `socket`. `keepalive` must come from [`Keepalive::as_set`]. For a live peer,
+/// this takes one system call.
 pub(super) fn check(socket: &TcpStream, keepalive: &Keepalive) -> Liveness {
     let unknown = Liveness::Alive(keepalive.idle);
     let Ok(state) = tcp_info(socket).map(TcpState::from) else { return unknown };
     let liveness = state.liveness(keepalive);
-    // Without keepalive a long silence means nothing: no answer was asked for.
+    // Without keepalive, no probes were sent, so silence proves nothing.
     let has_keepalive = || SockRef::from(socket).keepalive().unwrap_or(false);
     let conclusive = liveness == Liveness::Closed
-        || state.silent < longest_silence(keepalive)
+        || state.silence < keepalive_timeout(keepalive)
         || has_keepalive();
     if conclusive { liveness } else { unknown }
 }
 
-/// Whether the connection of `socket` is no more.
+/// Whether the connection is fully closed.
 pub(super) fn is_closed(socket: &TcpStream) -> bool {
     tcp_info(socket).is_ok_and(|info| info.tcpi_state == CLOSED)
 }
 
-/// Whether the peer of `socket` has not ended its half.
+/// Whether the connection is still open in both directions.
 pub(super) fn is_open(socket: &TcpStream) -> bool {
     tcp_info(socket).is_ok_and(|info| info.tcpi_state == ESTABLISHED)
 }
 
-/// Silence after which keepalive takes a peer for dead.
-fn longest_silence(Keepalive { idle, interval, count }: &Keepalive) -> Duration {
+/// Returns the period of silence after which keepalive declares a peer dead.
+fn keepalive_timeout(Keepalive { idle, interval, count }: &Keepalive) -> Duration {
     *idle + *interval * *count
 }
 
@@ -83,15 +82,15 @@ impl TcpState {
         if self.closed {
             return Liveness::Closed;
         }
-        let left = longest_silence(keepalive).saturating_sub(self.silent);
-        if !left.is_zero() {
-            return Liveness::Alive(left);
+        let remaining = keepalive_timeout(keepalive).saturating_sub(self.silence);
+        if !remaining.is_zero() {
+            return Liveness::Alive(remaining);
         }
-        // A window that was shut over segments under way has them repeated as probes, which do not
-        // count as repetitions: there an answer follows each, so that silence is shorter than the
-        // time between them.
+        // If the window closes while segments are in flight, they are resent as probes, which do
+        // not count as retransmissions. A live peer answers each, so its silence stays below the
+        // RTO.
         let unanswered = if self.unacked > 0 { self.retransmits } else { self.probes };
-        match unanswered >= UNANSWERED && self.silent >= self.rto {
+        match unanswered >= MAX_UNANSWERED && self.silence >= self.rto {
             true => Liveness::Dead,
             false => Liveness::Alive(keepalive.interval),
         }
@@ -100,14 +99,14 @@ impl TcpState {
 
 impl From<libc::tcp_info> for TcpState {
     fn from(info: libc::tcp_info) -> Self {
-        let silent = info.tcpi_last_ack_recv.min(info.tcpi_last_data_recv);
+        let silence = info.tcpi_last_ack_recv.min(info.tcpi_last_data_recv);
         TcpState {
             closed: info.tcpi_state == CLOSED,
             unacked: info.tcpi_unacked,
             retransmits: info.tcpi_retransmits,
             probes: info.tcpi_probes,
             rto: Duration::from_micros(info.tcpi_rto.into()),
-            silent: Duration::from_millis(silent.into()),
+            silence: Duration::from_millis(silence.into()),
         }
     }
 }
@@ -119,13 +118,12 @@ mod tests {
     const KEEPALIVE: Keepalive =
         Keepalive { idle: Duration::from_secs(60), interval: Duration::from_secs(10), count: 6 };
 
-    fn after(silent: u64, state: TcpState) -> Liveness {
-        TcpState { silent: Duration::from_secs(silent), ..state }.liveness(&KEEPALIVE)
+    fn after(silence: u64, state: TcpState) -> Liveness {
+        TcpState { silence: Duration::from_secs(silence), ..state }.liveness(&KEEPALIVE)
     }
 
-    /// As the kernel has them when nothing it repeats is answered: each pause twice the one before,
-    /// from 200 ms to two minutes.
-    fn repeated_for(seconds: u64) -> TcpState {
+    /// Simulates unanswered retransmissions, with exponential backoff from 200 ms to two minutes.
+    fn retransmitting_for(seconds: u64) -> TcpState {
         let (mut rto, mut spent, mut retransmits) = (200, 200, 0);
         while spent <= seconds * 1000 {
             rto = (rto * 2).min(120_000);
@@ -136,10 +134,10 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_answers_nothing_is_dead_when_keepalive_would_say_so() {
+    fn unresponsive_peer_is_dead_after_the_keepalive_timeout() {
         for before in 0..60 {
-            // Silent already when the first of what is repeated was sent.
-            let liveness = |at: u64| after(at, repeated_for(at - before));
+            // The peer had been silent for `before` seconds when the segment was first sent.
+            let liveness = |at: u64| after(at, retransmitting_for(at - before));
             assert_eq!(
                 liveness(100),
                 Liveness::Alive(Duration::from_secs(20)),
@@ -150,28 +148,28 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_takes_nothing_lives_as_long_as_it_answers() {
-        // Its window is shut: it is asked every two minutes at last, and answers.
-        let shut = TcpState { rto: Duration::from_millis(200), ..TcpState::default() };
-        let has_keepalive = |probes, silent| after(silent, TcpState { probes, ..shut });
+    fn zero_window_peer_is_alive_while_it_answers_probes() {
+        // The peer's window is closed. Probes back off to every two minutes, and it answers them.
+        let zero_window = TcpState { rto: Duration::from_millis(200), ..TcpState::default() };
+        let has_keepalive = |probes, silence| after(silence, TcpState { probes, ..zero_window });
         assert!(matches!(has_keepalive(0, 119), Liveness::Alive(_)));
         assert!(matches!(has_keepalive(1, 121), Liveness::Alive(_)), "one probe may be lost");
         assert_eq!(has_keepalive(2, 240), Liveness::Dead);
-        // It was shut over segments under way, some of them lost before: what is repeated is
-        // answered.
-        let lost = TcpState { rto: Duration::from_secs(120), ..repeated_for(3) };
+        // The window closed with segments in flight, some of them lost. The peer answers the
+        // retransmissions.
+        let lost = TcpState { rto: Duration::from_secs(120), ..retransmitting_for(3) };
         assert!(matches!(after(119, lost), Liveness::Alive(_)));
     }
 
     #[test]
-    fn a_machine_that_slept_does_not_take_its_peers_for_dead() {
+    fn host_suspend_does_not_mark_peers_dead() {
         let sent = TcpState { unacked: 1, rto: Duration::from_millis(200), ..TcpState::default() };
         assert!(matches!(after(3600, sent), Liveness::Alive(_)));
         assert!(matches!(after(3600, TcpState { retransmits: 1, ..sent }), Liveness::Alive(_)));
     }
 
     #[tokio::test]
-    async fn the_kernel_says_what_became_of_a_connection() {
+    async fn check_follows_the_socket_state() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let near = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (mut far, _) = listener.accept().await.unwrap();
@@ -186,13 +184,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn silence_means_nothing_without_keepalive_and_costs_no_extra_checks() {
+    async fn silence_is_inconclusive_without_keepalive() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let near = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let _far = listener.accept().await.unwrap();
         let (idle, interval) = (Duration::from_millis(20), Duration::from_millis(1));
         let keepalive = Keepalive { idle, interval, count: 1 };
-        while TcpState::from(tcp_info(&near).unwrap()).silent < longest_silence(&keepalive) {
+        while TcpState::from(tcp_info(&near).unwrap()).silence < keepalive_timeout(&keepalive) {
             tokio::task::yield_now().await;
         }
         assert_eq!(check(&near, &keepalive), Liveness::Alive(idle));

@@ -1,4 +1,4 @@
-//! Pacing one direction: ask before a read, charge after it, wait in between.
+//! Bandwidth limiting for one direction: check before a read, charge after it, and wait if needed.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -10,31 +10,31 @@ use tokio::time::{Sleep, sleep};
 use crate::base::time;
 use crate::traffic::Pacer;
 
-/// What may hold one direction back: the bandwidth of its client by the rule and by a route, and
-/// that of its backend.
+/// The limits on one direction: the client's limits from the rule and the route, and the backend's
+/// limit.
 pub(super) type Pacers<'a> = [Option<&'a Pacer>; 3];
 
-/// The pacers of one direction, and the wait they demand.
+/// The pacers of one direction and the timer for their delay.
 pub(super) struct Pace<'a> {
     pacers: Pacers<'a>,
-    /// Once the wait is over the next read is ours and does not ask again, or those that share a
-    /// pacer would starve one another.
+    /// After a wait, the next read proceeds without another check. Otherwise, connections that
+    /// share a pacer could starve each other.
     waiting: bool,
     timer: Pin<Box<Sleep>>,
 }
 
 impl<'a> Pace<'a> {
-    /// `None` when nothing paces.
+    /// Returns `None` if there are no pacers.
     pub(super) fn of(pacers: Pacers<'a>) -> Option<Self> {
         pacers.iter().flatten().next()?;
         Some(Pace { pacers, waiting: false, timer: Box::pin(sleep(Duration::ZERO)) })
     }
 
-    /// Ready, with the most bytes to read, when it is our turn.
+    /// Waits until a read is allowed, and returns its maximum size.
     pub(super) fn poll_turn(&mut self, cx: &mut Context<'_>, active: &mut bool) -> Poll<usize> {
         loop {
             if self.waiting {
-                // We hold the bytes back, not the client: a wait is no idleness.
+                // The proxy causes this delay, so it must not count toward the idle timeout.
                 *active = true;
                 ready!(self.timer.as_mut().poll(cx));
                 self.waiting = false;
@@ -48,12 +48,12 @@ impl<'a> Pace<'a> {
         }
     }
 
-    /// Most bytes of one read; a rate that nodes share may change meanwhile.
+    /// Returns the maximum read size. It is not cached, because a cluster-wide rate can change.
     fn quantum(&self) -> usize {
         self.pacers.iter().flatten().map(|pacer| pacer.quantum()).min().unwrap_or(1).max(1)
     }
 
-    /// Charges `bytes` that were read.
+    /// Charges the pacers for `bytes` that were read.
     pub(super) fn charge(&mut self, bytes: usize) {
         let now = time::now();
         let wait = self.pacers.iter().flatten().map(|pacer| pacer.charge(bytes, now)).max();

@@ -1,9 +1,9 @@
-//! Moving bytes between sockets within the kernel, by `splice(2)` through a pipe.
+//! Zero-copy transfer between sockets, using `splice(2)` through a pipe.
 //!
-//! Pipes are scarce: each takes two descriptors, and a user without privileges gets so many pages
-//! for all of its pipes (`pipe-user-pages-soft`), after which pipes come with two pages and cannot
-//! grow. So every thread keeps a few, lends them while bytes are in them, and opens no more than
-//! [`MOST_OPEN`]; a relay that gets none copies instead.
+//! Pipes are scarce. Each uses two file descriptors, and an unprivileged user has a page quota for
+//! all pipes (`pipe-user-pages-soft`), beyond which new pipes are limited to two pages. Each thread
+//! therefore pools a few pipes, lends them out only while they contain data, and opens at most
+//! [`MAX_OPEN`]. A relay that gets no pipe copies instead.
 
 use std::cell::RefCell;
 use std::io::{self, PipeReader, PipeWriter};
@@ -14,96 +14,96 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use tokio::net::TcpStream;
 
-/// Size to ask for, in bytes; 64 pages are one fill of a socket in bulk.
+/// Requested pipe size in bytes. 64 pages match one socket read during a bulk transfer.
 pub(super) const PIPE_SIZE: usize = 256 * 1024;
-/// A pipe smaller than this is worse than copying.
-const LEAST_SIZE: usize = 64 * 1024;
-/// Pipes of one thread.
-const MOST_OPEN: usize = 128;
-/// Empty pipes kept for the next.
-const MOST_SPARE: usize = 8;
+/// A smaller pipe is slower than copying.
+const MIN_PIPE_SIZE: usize = 64 * 1024;
+/// Maximum number of pipes per thread.
+const MAX_OPEN: usize = 128;
+/// Maximum number of empty pipes kept for reuse.
+const MAX_SPARE: usize = 8;
 
-/// A pipe and how many bytes are in it.
+/// A pipe and the number of bytes in it.
 pub(super) struct Pipe {
     read: PipeReader,
     write: PipeWriter,
-    held: usize,
-    /// [`Pool::open`] of the thread that it counts for.
+    buffered: usize,
+    /// The [`Pool::open`] counter of the thread that owns this pipe.
     open_count: Arc<AtomicUsize>,
 }
 
 #[derive(Default)]
 struct Pool {
     spare: Vec<Pipe>,
-    /// Spare and lent. Pipes hold it as well: a relay may have moved to another thread while bytes
-    /// lay in one.
+    /// The number of spare and lent pipes. Pipes share this counter, because a relay can move to
+    /// another thread while it holds one.
     open: Arc<AtomicUsize>,
-    /// The kernel (or a sandbox) has no splice between pipes and sockets.
-    refused: bool,
+    /// Whether the kernel or a sandbox has rejected `splice`.
+    unsupported: bool,
 }
 
 thread_local! {
     static POOL: RefCell<Pool> = RefCell::default();
 }
 
-/// An empty pipe of this thread; `None` when there is none to be had.
+/// Takes an empty pipe from this thread's pool. Returns `None` if none is available.
 pub(super) fn take() -> Option<Pipe> {
     POOL.with_borrow_mut(|pool| {
         if let Some(pipe) = pool.spare.pop() {
             return Some(pipe);
         }
-        if pool.refused || pool.open.load(Relaxed) >= MOST_OPEN {
+        if pool.unsupported || pool.open.load(Relaxed) >= MAX_OPEN {
             return None;
         }
         Pipe::open(&pool.open)
     })
 }
 
-/// Takes an empty pipe back, also one of another thread.
-pub(super) fn give_back(mut pipe: Pipe) {
-    debug_assert_eq!(pipe.held, 0, "bytes of one connection must never reach another");
+/// Returns an empty pipe to this thread's pool. It may come from another thread.
+pub(super) fn release(mut pipe: Pipe) {
+    debug_assert_eq!(pipe.buffered, 0, "bytes of one connection must never reach another");
     POOL.with_borrow_mut(|pool| {
-        if pool.spare.len() < MOST_SPARE && !pool.refused && pipe.moves_to(&pool.open) {
+        if pool.spare.len() < MAX_SPARE && !pool.unsupported && pipe.transfer_to(&pool.open) {
             pool.spare.push(pipe);
         }
     });
 }
 
-/// Whether `error` says that splice cannot be used here at all; it is not tried again.
-pub(super) fn is_refused(error: &io::Error) -> bool {
-    let refused = matches!(
+/// Whether `error` means that `splice` is unavailable. If so, this thread stops using it.
+pub(super) fn is_unsupported(error: &io::Error) -> bool {
+    let unsupported = matches!(
         error.raw_os_error(),
         Some(libc::EINVAL | libc::ENOSYS | libc::EPERM | libc::EOPNOTSUPP)
     );
-    if refused {
-        POOL.with_borrow_mut(|pool| pool.refused = true);
+    if unsupported {
+        POOL.with_borrow_mut(|pool| pool.unsupported = true);
     }
-    refused
+    unsupported
 }
 
 impl Pipe {
     fn open(open_count: &Arc<AtomicUsize>) -> Option<Pipe> {
         let (read, write) = io::pipe().ok()?;
         let fd = write.as_raw_fd();
-        // EPERM over the user's soft limit is no error: the size that the pipe got decides.
-        // SAFETY: F_SETPIPE_SZ and F_GETPIPE_SZ touch no memory of ours; `fd` is open for the call.
+        // Ignore EPERM from the user's soft limit, and check the resulting size instead.
+        // SAFETY: these commands take no pointers, and `fd` is open during the calls.
         let size = unsafe {
             libc::fcntl(fd, libc::F_SETPIPE_SZ, PIPE_SIZE as libc::c_int);
             libc::fcntl(fd, libc::F_GETPIPE_SZ)
         };
-        let enough = usize::try_from(size).is_ok_and(|size| size >= LEAST_SIZE);
+        let enough = usize::try_from(size).is_ok_and(|size| size >= MIN_PIPE_SIZE);
         enough.then(|| {
             open_count.fetch_add(1, Relaxed);
-            Pipe { read, write, held: 0, open_count: Arc::clone(open_count) }
+            Pipe { read, write, buffered: 0, open_count: Arc::clone(open_count) }
         })
     }
 
-    /// Counts in `open_count` from now on; `false` when that allows no more pipes.
-    fn moves_to(&mut self, open_count: &Arc<AtomicUsize>) -> bool {
+    /// Moves this pipe to another thread's counter. Returns `false` if that thread is at its limit.
+    fn transfer_to(&mut self, open_count: &Arc<AtomicUsize>) -> bool {
         if Arc::ptr_eq(&self.open_count, open_count) {
             return true;
         }
-        if open_count.load(Relaxed) >= MOST_OPEN {
+        if open_count.load(Relaxed) >= MAX_OPEN {
             return false;
         }
         open_count.fetch_add(1, Relaxed);
@@ -111,26 +111,26 @@ impl Pipe {
         true
     }
 
-    /// Bytes in the pipe.
-    pub(super) fn held(&self) -> usize {
-        self.held
+    /// Returns the number of bytes in the pipe.
+    pub(super) fn buffered(&self) -> usize {
+        self.buffered
     }
 
-    /// Moves up to `most` bytes from the socket into the pipe. Only an empty pipe is filled, so
-    /// that `WouldBlock` can only mean an empty socket. Zero: the source has ended.
-    pub(super) fn fill(&mut self, from: &TcpStream, most: usize) -> io::Result<usize> {
-        let moved = splice(from.as_raw_fd(), self.write.as_raw_fd(), most)?;
-        self.held += moved;
+    /// Moves up to `max_len` bytes from the socket into the pipe, and returns 0 at EOF. The pipe must
+    /// be empty, so that `WouldBlock` can only refer to the socket.
+    pub(super) fn fill(&mut self, from: &TcpStream, max_len: usize) -> io::Result<usize> {
+        let moved = splice(from.as_raw_fd(), self.write.as_raw_fd(), max_len)?;
+        self.buffered += moved;
         Ok(moved)
     }
 
-    /// Moves what the pipe holds into the socket, as far as it takes it.
+    /// Moves as much of the pipe's content as possible into the socket.
     pub(super) fn empty(&mut self, to: &TcpStream) -> io::Result<usize> {
-        let moved = splice(self.read.as_raw_fd(), to.as_raw_fd(), self.held)?;
+        let moved = splice(self.read.as_raw_fd(), to.as_raw_fd(), self.buffered)?;
         if moved == 0 {
             return Err(io::ErrorKind::WriteZero.into());
         }
-        self.held -= moved;
+        self.buffered -= moved;
         Ok(moved)
     }
 }
@@ -141,23 +141,23 @@ impl Drop for Pipe {
     }
 }
 
-fn splice(from: RawFd, to: RawFd, most: usize) -> io::Result<usize> {
-    // SAFETY: both descriptors are open for the length of the call, offsets are null as pipes and
-    // sockets demand, and no memory of ours is read or written.
+fn splice(from: RawFd, to: RawFd, max_len: usize) -> io::Result<usize> {
+    // SAFETY: both descriptors are open during the call, and the offsets are null, as pipes and
+    // sockets require. No process memory is accessed.
     let moved = unsafe {
         libc::splice(
             from,
             ptr::null_mut(),
             to,
             ptr::null_mut(),
-            most,
+            max_len,
             libc::SPLICE_F_MOVE | libc::SPLICE_F_NONBLOCK,
         )
     };
     usize::try_from(moved).map_err(|_| io::Error::last_os_error())
 }
 
-/// Pipes of this thread, and how many of them are not lent.
+/// Returns the number of open pipes and of spare pipes on this thread.
 #[cfg(test)]
 pub(super) fn open_and_spare() -> (usize, usize) {
     POOL.with_borrow(|pool| (pool.open.load(Relaxed), pool.spare.len()))

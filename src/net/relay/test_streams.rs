@@ -1,4 +1,4 @@
-//! Connections for tests: over loopback, with TLS on them or without.
+//! Loopback connections for tests, with or without TLS.
 
 use std::sync::Arc;
 
@@ -15,24 +15,24 @@ use super::MaybeTlsStream;
 
 const NAME: &str = "web.example";
 
-/// What is between the two ends of a connection.
+/// The transport of a test connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Over {
     Tcp,
-    /// Without tickets: nothing but what a test sends is on its way.
+    /// TLS without tickets, so the only data in flight is what the test sends.
     Tls,
-    /// The server sends tickets behind its handshake.
+    /// TLS with session tickets sent after the handshake.
     TlsWithTickets,
 }
 
-/// The end that connected and the one that accepted.
+/// Returns the connecting socket and the accepted socket.
 pub(super) async fn sockets() -> (TcpStream, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let near = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
     (near, listener.accept().await.unwrap().0)
 }
 
-/// The same, as streams.
+/// Returns the client stream and the server stream.
 pub(super) async fn streams(over: Over) -> (MaybeTlsStream, MaybeTlsStream) {
     let (mut near, mut far) = sockets().await;
     if over == Over::Tcp {
@@ -73,7 +73,7 @@ fn certificate() -> Arc<Certificate> {
     Arc::new(Certificate::read(files).unwrap())
 }
 
-/// Bytes that differ at every place, so that a lost, doubled or swapped piece shows.
+/// Returns pseudorandom bytes, so that lost, duplicated or reordered data is detected.
 pub(super) fn bytes(n: usize, seed: u64) -> Vec<u8> {
     let mut x = seed | 1;
     (0..n)

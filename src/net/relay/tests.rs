@@ -11,7 +11,7 @@ use super::test_streams::{bytes, sockets as pair};
 use super::*;
 use crate::base::time;
 
-const SOON: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Default)]
 struct Count(Cell<u64>, Cell<u64>);
@@ -23,10 +23,10 @@ impl ByteCounter for Count {
     }
 }
 
-/// Runs a relay between a client and a server that are played by `play`.
+/// Runs a relay while `script` acts as the client and the server.
 async fn relayed<T>(
     options: RelayOptions<'_>,
-    play: impl AsyncFnOnce(TcpStream, TcpStream) -> T,
+    script: impl AsyncFnOnce(TcpStream, TcpStream) -> T,
 ) -> (RelayEnd, (u64, u64), T) {
     let (client, mut near) = pair().await;
     let (mut far, server) = pair().await;
@@ -36,22 +36,22 @@ async fn relayed<T>(
         drop((near, far));
         end
     };
-    let (end, played) =
-        timeout(SOON, async { tokio::join!(relay, play(client, server)) }).await.unwrap();
-    (end, (count.0.get(), count.1.get()), played)
+    let (end, output) =
+        timeout(TIMEOUT, async { tokio::join!(relay, script(client, server)) }).await.unwrap();
+    (end, (count.0.get(), count.1.get()), output)
 }
 
 #[tokio::test]
-async fn an_end_of_one_side_leaves_the_other_half_open() {
+async fn half_close_leaves_the_other_direction_open() {
     for client_first in [true, false] {
         let (end, counted, answer) = relayed(RelayOptions::default(), async |client, server| {
             let (mut first, mut second) =
                 if client_first { (client, server) } else { (server, client) };
             first.write_all(b"question").await.unwrap();
             first.shutdown().await.unwrap();
-            let mut asked = Vec::new();
-            second.read_to_end(&mut asked).await.unwrap();
-            assert_eq!(asked, b"question");
+            let mut request = Vec::new();
+            second.read_to_end(&mut request).await.unwrap();
+            assert_eq!(request, b"question");
             second.write_all(b"late answer").await.unwrap();
             drop(second);
             let mut answer = Vec::new();
@@ -68,9 +68,9 @@ async fn an_end_of_one_side_leaves_the_other_half_open() {
 }
 
 #[tokio::test]
-async fn bulk_both_ways_at_once_arrives_byte_for_byte() {
-    const MUCH: usize = 24 * 1024 * 1024;
-    let (up, down) = (bytes(MUCH, 3), bytes(MUCH, 5));
+async fn bidirectional_bulk_transfer_is_intact() {
+    const LEN: usize = 24 * 1024 * 1024;
+    let (up, down) = (bytes(LEN, 3), bytes(LEN, 5));
     let (end, counted, ()) = relayed(RelayOptions::default(), async |client, server| {
         let (mut from_client, mut to_client) = client.into_split();
         let (mut from_server, mut to_server) = server.into_split();
@@ -91,20 +91,20 @@ async fn bulk_both_ways_at_once_arrives_byte_for_byte() {
         );
         a.unwrap();
         b.unwrap();
-        assert!(got_up == up && got_down == down, "bytes were changed on the way");
+        assert!(got_up == up && got_down == down, "data was corrupted");
     })
     .await;
     assert!(matches!(end, RelayEnd::Done { .. }), "{end:?}");
-    assert_eq!(counted, (MUCH as u64, MUCH as u64));
+    assert_eq!(counted, (LEN as u64, LEN as u64));
     assert_ne!(splice::open_and_spare().0, 0, "all was copied");
     let (open, spare) = splice::open_and_spare();
     assert_eq!(open, spare, "pipes were not given back");
 }
 
 #[tokio::test]
-async fn a_slow_reader_gets_everything_and_holds_its_writer_back() {
-    const MUCH: usize = 16 * 1024 * 1024;
-    let sent = bytes(MUCH, 9);
+async fn slow_reader_applies_backpressure_and_loses_nothing() {
+    const LEN: usize = 16 * 1024 * 1024;
+    let sent = bytes(LEN, 9);
     let (end, _, written_early) =
         relayed(RelayOptions::default(), async |mut client, mut server| {
             let written = Cell::new(0);
@@ -116,7 +116,7 @@ async fn a_slow_reader_gets_everything_and_holds_its_writer_back() {
                 drop(server);
             };
             let read = async {
-                // Nothing is read until the writer no longer moves.
+                // Do not read until backpressure has stopped the writer.
                 let mut before = usize::MAX;
                 while before != written.get() {
                     before = written.get();
@@ -126,38 +126,38 @@ async fn a_slow_reader_gets_everything_and_holds_its_writer_back() {
                 }
                 let mut got = Vec::new();
                 client.read_to_end(&mut got).await.unwrap();
-                assert!(got == sent, "bytes were changed on the way");
+                assert!(got == sent, "data was corrupted");
                 before
             };
             tokio::join!(write, read).1
         })
         .await;
     assert!(matches!(end, RelayEnd::Done { first: Side::Upstream }), "{end:?}");
-    assert!(written_early < MUCH, "the relay took everything though nobody read");
+    assert!(written_early < LEN, "the relay took everything though nobody read");
 }
 
 #[tokio::test]
-async fn bursts_after_much_bulk_are_not_held_up() {
+async fn bursts_after_a_bulk_transfer_are_not_stalled() {
     const BURSTS: usize = 100;
-    let begun = time::now();
+    let started = time::now();
     let (end, _, ()) = relayed(RelayOptions::default(), async |mut client, mut server| {
-        let much = bytes(40 * 1024 * 1024, 3);
+        let payload = bytes(40 * 1024 * 1024, 3);
         let burst = bytes(100 * 1024, 4);
         let serve = async {
-            server.write_all(&much).await.unwrap();
+            server.write_all(&payload).await.unwrap();
             for _ in 0..BURSTS {
                 server.write_all(&burst).await.unwrap();
                 server.read_u8().await.unwrap();
             }
         };
         let read = async {
-            let mut got = vec![0; much.len()];
+            let mut got = vec![0; payload.len()];
             client.read_exact(&mut got).await.unwrap();
-            assert!(got == much, "bytes were changed on the way");
+            assert!(got == payload, "data was corrupted");
             let mut got = vec![0; burst.len()];
             for _ in 0..BURSTS {
                 client.read_exact(&mut got).await.unwrap();
-                assert!(got == burst, "bytes were changed on the way");
+                assert!(got == burst, "data was corrupted");
                 client.write_u8(0).await.unwrap();
             }
         };
@@ -166,15 +166,15 @@ async fn bursts_after_much_bulk_are_not_held_up() {
     })
     .await;
     assert!(matches!(end, RelayEnd::Done { .. }), "{end:?}");
-    println!("{:?}", begun.elapsed());
+    println!("{:?}", started.elapsed());
 }
 
 #[tokio::test]
-async fn without_pipes_bulk_is_copied() {
-    const MUCH: usize = 8 * 1024 * 1024;
-    let hoard: Vec<_> = std::iter::from_fn(splice::take).collect();
-    assert!(!hoard.is_empty() && splice::take().is_none(), "the number of pipes has no bound");
-    let sent = bytes(MUCH, 7);
+async fn bulk_transfer_falls_back_to_copying() {
+    const LEN: usize = 8 * 1024 * 1024;
+    let all_pipes: Vec<_> = std::iter::from_fn(splice::take).collect();
+    assert!(!all_pipes.is_empty() && splice::take().is_none(), "the number of pipes has no bound");
+    let sent = bytes(LEN, 7);
     let (end, counted, ()) = relayed(RelayOptions::default(), async |mut client, mut server| {
         let mut got = Vec::new();
         let write = async {
@@ -183,19 +183,19 @@ async fn without_pipes_bulk_is_copied() {
         };
         let (_, read) = tokio::join!(write, server.read_to_end(&mut got));
         read.unwrap();
-        assert!(got == sent, "bytes were changed on the way");
+        assert!(got == sent, "data was corrupted");
     })
     .await;
     assert!(matches!(end, RelayEnd::Done { .. }), "{end:?}");
-    assert_eq!(counted, (MUCH as u64, 0));
-    hoard.into_iter().for_each(splice::give_back);
+    assert_eq!(counted, (LEN as u64, 0));
+    all_pipes.into_iter().for_each(splice::release);
     assert!(splice::take().is_some(), "pipes given back can be had again");
 }
 
 #[tokio::test]
-async fn silence_ends_a_relay_but_activity_in_either_direction_keeps_it() {
+async fn idle_timeout_is_reset_by_activity() {
     let idle_timeout = Duration::from_millis(300);
-    let begun = time::now();
+    let started = time::now();
     let (end, _, ()) = relayed(
         RelayOptions { idle_timeout, ..RelayOptions::default() },
         async |mut client, mut server| {
@@ -210,14 +210,14 @@ async fn silence_ends_a_relay_but_activity_in_either_direction_keeps_it() {
     )
     .await;
     assert!(matches!(end, RelayEnd::Idle), "{end:?}");
-    let lived = begun.elapsed();
+    let lived = started.elapsed();
     assert!(lived >= Duration::from_millis(500) + idle_timeout, "cut while active: {lived:?}");
 }
 
 #[tokio::test]
-async fn an_answer_given_before_the_server_broke_is_delivered() {
+async fn response_sent_before_a_reset_is_delivered() {
     let (end, _, ()) = relayed(RelayOptions::default(), async |mut client, mut server| {
-        // Unread bytes make the kernel answer the close with a reset.
+        // Closing a socket with unread data sends a reset.
         client.write_all(&bytes(4096, 1)).await.unwrap();
         server.readable().await.unwrap();
         server.write_all(b"too large").await.unwrap();
@@ -225,7 +225,7 @@ async fn an_answer_given_before_the_server_broke_is_delivered() {
         client.read_exact(&mut answer).await.unwrap();
         assert_eq!(&answer, b"too large");
         drop(server);
-        // Writing on sooner or later meets the reset; the relay must end, not hang.
+        // Further writes eventually hit the reset, and the relay must then end.
         while client.write_all(&[0; 4096]).await.is_ok() {}
     })
     .await;
@@ -233,7 +233,7 @@ async fn an_answer_given_before_the_server_broke_is_delivered() {
 }
 
 #[tokio::test]
-async fn a_reset_of_one_side_is_passed_on_to_the_other() {
+async fn reset_is_forwarded() {
     for client_resets in [true, false] {
         let (end, _, error) = relayed(RelayOptions::default(), async |client, server| {
             let (gone, mut left) = if client_resets { (client, server) } else { (server, client) };
@@ -251,10 +251,9 @@ async fn a_reset_of_one_side_is_passed_on_to_the_other() {
     }
 }
 
-/// The kernel reports a socket's reset once, to the first call on it: here to the direction that
-/// writes.
+/// The kernel reports a reset only to the first call on the socket, which here is a write.
 #[tokio::test]
-async fn a_reset_that_writing_meets_first_does_not_make_a_truncated_stream_whole() {
+async fn reset_seen_by_a_write_still_counts_as_truncation() {
     for client_resets in [true, false] {
         let (end, _, (last_bytes, error)) =
             relayed(RelayOptions::default(), async |client, server| {
@@ -263,7 +262,7 @@ async fn a_reset_that_writing_meets_first_does_not_make_a_truncated_stream_whole
                 gone.write_all(b"half").await.unwrap();
                 let mut last_bytes = [0; 4];
                 left.read_exact(&mut last_bytes).await.unwrap();
-                // Both before the relay has its next turn.
+                // The write and the reset both happen before the relay is polled again.
                 left.try_write(b"more").unwrap();
                 SockRef::from(&gone).set_linger(Some(Duration::ZERO)).unwrap();
                 drop(gone);
@@ -275,12 +274,12 @@ async fn a_reset_that_writing_meets_first_does_not_make_a_truncated_stream_whole
     }
 }
 
-/// What a client sends to a server that has answered and closed brings a reset, and it must not
-/// lose the answer by that: neither where the server had read all before and ended in order, nor
-/// where its kernel resets over what it had not read.
+/// Sending to a server that has responded and closed causes a reset. The client must still get the
+/// response, whether the server closed cleanly or with unread data.
 #[tokio::test]
-async fn a_slow_reader_gets_the_answer_of_a_server_that_is_gone() {
-    for (in_order, idle_timeout) in [(true, SOON), (false, SOON), (false, Duration::ZERO)] {
+async fn slow_reader_gets_the_response_of_a_closed_server() {
+    for (clean_close, idle_timeout) in [(true, TIMEOUT), (false, TIMEOUT), (false, Duration::ZERO)]
+    {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.set_recv_buffer_size(4096).unwrap();
@@ -293,11 +292,11 @@ async fn a_slow_reader_gets_the_answer_of_a_server_that_is_gone() {
             drop((near, far));
             end
         };
-        let play = async {
+        let script = async {
             let mut client = client;
             client.write_u8(0).await.unwrap();
             server.readable().await.unwrap();
-            if in_order {
+            if clean_close {
                 server.read_u8().await.unwrap();
             }
             server.write_all(&answer).await.unwrap();
@@ -305,7 +304,7 @@ async fn a_slow_reader_gets_the_answer_of_a_server_that_is_gone() {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
             drop(server);
-            // As much as the sockets take.
+            // Write as much as the socket accepts.
             client.try_write(&[0; 200_000]).unwrap();
             let (mut got, mut buf) = (Vec::new(), [0; 1024]);
             loop {
@@ -316,18 +315,18 @@ async fn a_slow_reader_gets_the_answer_of_a_server_that_is_gone() {
                 }
             }
         };
-        let both = timeout(SOON, async { tokio::join!(relaying, play) });
+        let both = timeout(TIMEOUT, async { tokio::join!(relaying, script) });
         let (end, (got, error)) = both.await.unwrap();
         assert!(got == answer, "{} bytes of {} came, then {error:?}", got.len(), answer.len());
-        assert_eq!(error, (!in_order).then_some(io::ErrorKind::ConnectionReset));
+        assert_eq!(error, (!clean_close).then_some(io::ErrorKind::ConnectionReset));
         let failed =
             matches!(end, RelayEnd::Failed { side: Side::Upstream, after_its_end: false, .. });
-        assert_eq!(failed, !in_order, "{end:?}");
+        assert_eq!(failed, !clean_close, "{end:?}");
     }
 }
 
 #[tokio::test]
-async fn all_pacers_of_a_direction_hold_it_back_and_the_other_is_free() {
+async fn pacers_limit_only_their_direction() {
     let now = time::now();
     let slow = Pacer::new(NonZeroU64::new(512 * 1024).unwrap(), now);
     let fast = Pacer::new(NonZeroU64::new(64 * 1024 * 1024).unwrap(), now);
@@ -346,11 +345,11 @@ async fn all_pacers_of_a_direction_hold_it_back_and_the_other_is_free() {
                 sum.set(sum.get() + n);
             }
         };
-        let much = bytes(64 * 1024, 1);
+        let payload = bytes(64 * 1024, 1);
         let all = async {
             tokio::join!(
-                async { while to_client.write_all(&much).await.is_ok() {} },
-                async { while to_server.write_all(&much).await.is_ok() {} },
+                async { while to_client.write_all(&payload).await.is_ok() {} },
+                async { while to_server.write_all(&payload).await.is_ok() {} },
                 count(&mut from_server, &up),
                 count(&mut from_client, &down),
             )
@@ -364,36 +363,36 @@ async fn all_pacers_of_a_direction_hold_it_back_and_the_other_is_free() {
 }
 
 #[tokio::test]
-async fn a_dropped_relay_has_counted_what_it_moved() {
+async fn dropped_relay_reports_its_byte_counts() {
     let (mut client, mut near) = pair().await;
     let (mut far, mut server) = pair().await;
     let count = Count::default();
     {
         let relay = relay(&mut near, &mut far, RelayOptions::default(), &count);
-        let play = async {
+        let script = async {
             client.write_all(b"12345").await.unwrap();
             server.read_exact(&mut [0; 5]).await.unwrap();
         };
         tokio::select! {
-            _ = relay => panic!("ended by itself"),
-            () = play => {}
+            _ = relay => panic!("ended unexpectedly"),
+            () = script => {}
         }
     }
     assert_eq!((count.0.get(), count.1.get()), (5, 0));
 }
 
 #[tokio::test]
-async fn the_backend_s_socket_gets_keepalive_when_the_relay_lasts() {
+async fn backend_keepalive_is_enabled_after_a_delay() {
     let (mut client, mut near) = pair().await;
     let (mut far, mut server) = pair().await;
     let keepalive =
         Keepalive { idle: Duration::from_millis(100), interval: Duration::from_secs(3), count: 2 };
-    // The same socket by another descriptor, to look at while the relay has it.
+    // Duplicate the descriptor to inspect the socket while the relay borrows it.
     let seen = SockRef::from(&far).try_clone().unwrap();
     let count = Count::default();
     let options = RelayOptions { keepalive: Some(&keepalive), ..RelayOptions::default() };
     let relay = relay(&mut near, &mut far, options, &count);
-    let play = async {
+    let script = async {
         client.write_all(b"x").await.unwrap();
         server.read_u8().await.unwrap();
         assert!(!seen.keepalive().unwrap(), "set before it was known to last");
@@ -404,14 +403,14 @@ async fn the_backend_s_socket_gets_keepalive_when_the_relay_lasts() {
         assert_eq!(seen.tcp_keepalive_retries().unwrap(), 2);
     };
     tokio::select! {
-        end = relay => panic!("ended by itself: {end:?}"),
-        done = timeout(SOON, play) => done.unwrap(),
+        end = relay => panic!("ended unexpectedly: {end:?}"),
+        done = timeout(TIMEOUT, script) => done.unwrap(),
     }
 }
 
-/// What a library asks of a relay: awaited on a runtime whose tasks change threads.
+/// Library users may run the relay on a multi-threaded runtime.
 #[tokio::test]
-async fn a_relay_may_move_to_another_thread() {
+async fn relay_future_is_send() {
     fn is_send<T: Send>(_: &T) {}
     let ((_client, near), (far, _server)) = (pair().await, pair().await);
     let (mut near, mut far) = (MaybeTlsStream::from(near), MaybeTlsStream::from(far));
@@ -419,26 +418,26 @@ async fn a_relay_may_move_to_another_thread() {
 }
 
 #[tokio::test]
-async fn a_relay_that_goes_on_in_another_task_is_still_woken_by_its_timer() {
+async fn timer_wakes_a_relay_that_moved_to_another_task() {
     let ((_client, mut near), (mut far, _server)) = (pair().await, pair().await);
     let options =
         RelayOptions { idle_timeout: Duration::from_millis(100), ..RelayOptions::default() };
     let mut relay = Box::pin(async move { relay(&mut near, &mut far, options, &()).await });
     let mut before = Context::from_waker(std::task::Waker::noop());
     assert!(relay.as_mut().poll(&mut before).is_pending());
-    // In a task of its own: what waits here for it to end must not be what polls it.
-    let end = timeout(SOON, tokio::spawn(relay)).await.expect("the timer woke the task before");
+    // Spawn it, so that this task's timeout cannot be the wakeup that polls it.
+    let end = timeout(TIMEOUT, tokio::spawn(relay)).await.expect("the timer woke the task before");
     let end = end.unwrap();
     assert!(matches!(end, RelayEnd::Idle), "{end:?}");
 }
 
 #[test]
-fn a_pipe_counts_for_the_thread_that_has_it() {
+fn pipe_is_counted_by_the_thread_that_holds_it() {
     let before = splice::open_and_spare().0;
     let pipe = splice::take().unwrap();
     let (lent, spare) = splice::open_and_spare();
     std::thread::spawn(move || {
-        splice::give_back(pipe);
+        splice::release(pipe);
         assert_eq!(splice::open_and_spare(), (1, 1));
         let pipe = splice::take();
         assert_eq!(splice::open_and_spare(), (1, 0));
@@ -451,9 +450,9 @@ fn a_pipe_counts_for_the_thread_that_has_it() {
     assert_eq!(splice::open_and_spare(), left, "{before} before it was lent");
 }
 
-/// Memory per connection is a bar of ours; this is the relay's share of it.
+/// Guards the relay's share of the memory budget per connection.
 #[tokio::test]
-async fn a_relay_at_rest_is_small() {
+async fn relay_future_is_small() {
     let (_client, mut near) = pair().await;
     let (mut far, _server) = pair().await;
     let count = Count::default();

@@ -1,4 +1,4 @@
-//! What a relay reads from and writes to: a socket as it is, or one with TLS on it.
+//! The streams that a relay reads and writes: plain TCP or TLS.
 
 use std::io;
 use std::pin::Pin;
@@ -15,39 +15,38 @@ mod quiet;
 
 /// One side of a relay.
 pub(crate) trait RelayIo {
-    /// The socket below, where it is this one's alone.
+    /// Returns the underlying socket, unless it is shared with other streams.
     fn socket(&self) -> Option<&TcpStream> {
         None
     }
 
-    /// The socket, if bytes go over it as they are: then the kernel may move them.
+    /// Returns the socket if it carries the data unmodified, which allows `splice`.
     fn bare(&mut self) -> Option<&mut TcpStream> {
         None
     }
 
-    /// Reads at most about `most` bytes. Zero: the other end has ended.
+    /// Reads up to about `max_len` bytes. Returns 0 at EOF.
     fn poll_read(
         &mut self,
         cx: &mut Context<'_>,
         buf: &mut [u8],
-        most: usize,
+        max_len: usize,
     ) -> Poll<io::Result<usize>>;
 
-    /// Takes bytes to write.
+    /// Accepts bytes for writing, and returns how many were accepted.
     fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>>;
 
-    /// Ready when the socket has everything that was taken.
+    /// Writes all accepted bytes to the socket.
     fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>>;
 
-    /// Tells the other end that nothing more is written; `whole`: and that nothing was cut off
-    /// before.
-    fn poll_end(&mut self, cx: &mut Context<'_>, whole: bool) -> Poll<io::Result<()>>;
+    /// Shuts down the write direction. `complete` is false if the data was truncated.
+    fn poll_end(&mut self, cx: &mut Context<'_>, complete: bool) -> Poll<io::Result<()>>;
 
-    /// Whether closing the socket tells the other end as much as [`RelayIo::poll_end`].
+    /// Whether closing the socket has the same effect for the peer as [`RelayIo::poll_end`].
     fn close_signals_end(&self) -> bool;
 
-    /// Whether what was read to its end is known to be whole; `reset`: although the socket was
-    /// reset.
+    /// Whether the data read up to EOF is known to be complete. `reset` indicates that the socket
+    /// was reset.
     fn was_whole(&self, reset: bool) -> bool;
 }
 
@@ -64,12 +63,12 @@ impl RelayIo for TcpStream {
         &mut self,
         cx: &mut Context<'_>,
         buf: &mut [u8],
-        most: usize,
+        max_len: usize,
     ) -> Poll<io::Result<usize>> {
-        let most = most.min(buf.len());
-        let mut buf = ReadBuf::new(&mut buf[..most]);
-        // poll_read, not try_read: from a short read tokio knows that the socket is empty, and
-        // spares the call that would find out.
+        let max_len = max_len.min(buf.len());
+        let mut buf = ReadBuf::new(&mut buf[..max_len]);
+        // With `poll_read`, unlike `try_read`, Tokio infers from a short read that the socket is
+        // drained, which saves a system call.
         let read = Pin::new(self).poll_read(cx, &mut buf);
         read.map_ok(|()| buf.filled().len())
     }
@@ -95,16 +94,16 @@ impl RelayIo for TcpStream {
     }
 }
 
-/// A connection, with or without TLS.
+/// A TCP connection, with or without TLS.
 #[derive(Debug)]
 pub enum MaybeTlsStream {
-    /// Bytes go as they are.
+    /// Plain TCP.
     Bare(TcpStream),
-    /// Bytes go encrypted.
+    /// TLS over TCP.
     Sealed(Box<TlsStream>),
 }
 
-/// A socket and the TLS session on it.
+/// A socket with its TLS session.
 pub struct TlsStream {
     stream: TcpStream,
     session: Box<Session>,
@@ -117,12 +116,12 @@ impl std::fmt::Debug for TlsStream {
 }
 
 impl MaybeTlsStream {
-    /// `session` over `stream`.
+    /// Combines `stream` with the TLS `session` that was established on it.
     pub fn sealed(stream: TcpStream, session: Box<Session>) -> MaybeTlsStream {
         MaybeTlsStream::Sealed(Box::new(TlsStream { stream, session }))
     }
 
-    /// `stream`, with the session on it if there is one.
+    /// Combines `stream` with an optional TLS session.
     pub(crate) fn over(stream: TcpStream, session: Option<Box<Session>>) -> MaybeTlsStream {
         match session {
             None => MaybeTlsStream::Bare(stream),
@@ -134,49 +133,47 @@ impl MaybeTlsStream {
     pub(crate) fn tls_session(&self) -> Option<&Session> {
         match self {
             MaybeTlsStream::Bare(_) => None,
-            MaybeTlsStream::Sealed(sealed) => Some(&sealed.session),
+            MaybeTlsStream::Sealed(tls) => Some(&tls.session),
         }
     }
 
-    /// The socket below.
+    /// Returns the underlying socket.
     pub fn socket(&self) -> &TcpStream {
         match self {
             MaybeTlsStream::Bare(stream) => stream,
-            MaybeTlsStream::Sealed(sealed) => &sealed.stream,
+            MaybeTlsStream::Sealed(tls) => &tls.stream,
         }
     }
 
-    /// The watch on a client while it waits for a backend.
+    /// Watches for a client disconnect while the client waits for a backend.
     pub(crate) fn watch(&self) -> ClientWatch<'_> {
         match self {
             MaybeTlsStream::Bare(stream) => ClientWatch::new(stream, Received::Nothing),
-            MaybeTlsStream::Sealed(sealed) => {
-                ClientWatch::new(&sealed.stream, sealed.session.received())
-            }
+            MaybeTlsStream::Sealed(tls) => ClientWatch::new(&tls.stream, tls.session.received()),
         }
     }
 
-    /// Whether the socket has all that was taken.
+    /// Whether all accepted bytes have been written to the socket.
     pub(crate) fn has_sent_all(&self) -> bool {
         match self {
             MaybeTlsStream::Bare(_) => true,
-            MaybeTlsStream::Sealed(sealed) => sealed.session.has_sent_all(),
+            MaybeTlsStream::Sealed(tls) => tls.session.has_sent_all(),
         }
     }
 
-    /// Tells the other end that nothing more is written, and ends the writing half.
+    /// Shuts down the write direction. With TLS, sends close_notify first.
     ///
     /// # Errors
-    /// The connection is broken.
+    /// The connection has failed.
     pub async fn end(&mut self) -> io::Result<()> {
         std::future::poll_fn(|cx| self.poll_end(cx, true)).await
     }
 
-    /// The socket below, whatever becomes of the session.
+    /// Returns the underlying socket and discards any TLS session.
     pub fn into_socket(self) -> TcpStream {
         match self {
             MaybeTlsStream::Bare(stream) => stream,
-            MaybeTlsStream::Sealed(sealed) => sealed.stream,
+            MaybeTlsStream::Sealed(tls) => tls.stream,
         }
     }
 }
@@ -203,40 +200,36 @@ impl RelayIo for MaybeTlsStream {
         &mut self,
         cx: &mut Context<'_>,
         buf: &mut [u8],
-        most: usize,
+        max_len: usize,
     ) -> Poll<io::Result<usize>> {
         match self {
-            MaybeTlsStream::Bare(stream) => RelayIo::poll_read(stream, cx, buf, most),
-            MaybeTlsStream::Sealed(sealed) => {
-                sealed.session.poll_read(cx, &mut sealed.stream, buf, most)
-            }
+            MaybeTlsStream::Bare(stream) => RelayIo::poll_read(stream, cx, buf, max_len),
+            MaybeTlsStream::Sealed(tls) => tls.session.poll_read(cx, &mut tls.stream, buf, max_len),
         }
     }
 
     fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match self {
             MaybeTlsStream::Bare(stream) => RelayIo::poll_write(stream, cx, bytes),
-            MaybeTlsStream::Sealed(sealed) => {
-                sealed.session.poll_write(cx, &mut sealed.stream, bytes)
-            }
+            MaybeTlsStream::Sealed(tls) => tls.session.poll_write(cx, &mut tls.stream, bytes),
         }
     }
 
     fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
             MaybeTlsStream::Bare(_) => Poll::Ready(Ok(())),
-            MaybeTlsStream::Sealed(sealed) => sealed.session.poll_flush(cx, &mut sealed.stream),
+            MaybeTlsStream::Sealed(tls) => tls.session.poll_flush(cx, &mut tls.stream),
         }
     }
 
-    fn poll_end(&mut self, cx: &mut Context<'_>, whole: bool) -> Poll<io::Result<()>> {
+    fn poll_end(&mut self, cx: &mut Context<'_>, complete: bool) -> Poll<io::Result<()>> {
         match self {
-            MaybeTlsStream::Bare(stream) => RelayIo::poll_end(stream, cx, whole),
-            MaybeTlsStream::Sealed(sealed) => {
-                if whole {
-                    std::task::ready!(sealed.session.poll_end(cx, &mut sealed.stream))?;
+            MaybeTlsStream::Bare(stream) => RelayIo::poll_end(stream, cx, complete),
+            MaybeTlsStream::Sealed(tls) => {
+                if complete {
+                    std::task::ready!(tls.session.poll_end(cx, &mut tls.stream))?;
                 }
-                Pin::new(&mut sealed.stream).poll_shutdown(cx)
+                Pin::new(&mut tls.stream).poll_shutdown(cx)
             }
         }
     }
@@ -244,14 +237,14 @@ impl RelayIo for MaybeTlsStream {
     fn close_signals_end(&self) -> bool {
         match self {
             MaybeTlsStream::Bare(_) => true,
-            MaybeTlsStream::Sealed(sealed) => sealed.session.has_sent_end(),
+            MaybeTlsStream::Sealed(tls) => tls.session.has_sent_end(),
         }
     }
 
     fn was_whole(&self, reset: bool) -> bool {
         match self {
             MaybeTlsStream::Bare(_) => !reset,
-            MaybeTlsStream::Sealed(sealed) => sealed.session.peer_ended(),
+            MaybeTlsStream::Sealed(tls) => tls.session.peer_ended(),
         }
     }
 }

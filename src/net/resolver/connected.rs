@@ -1,5 +1,5 @@
-//! Sockets to one name server. hickory's own UDP sockets are not connected, and would wait for a
-//! server that is not there until they time out; these learn of it at once.
+//! Connected sockets to one name server. The UDP sockets of hickory are unconnected, so they would
+//! wait for a timeout if the server is down. A connected socket gets the ICMP error immediately.
 
 use std::future::Future;
 use std::io;
@@ -14,15 +14,15 @@ use tokio::net::UdpSocket;
 
 type Boxed<'a, T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send + 'a>>;
 
-/// Opens sockets to `server`, whatever address is asked for: hickory's have no scope, without which
-/// a link-local server cannot be reached.
+/// Connects every socket to `server`. The address that hickory passes lacks the IPv6 scope ID,
+/// which a link-local server requires.
 #[derive(Clone)]
-pub(super) struct Connected {
+pub(super) struct ConnectedProvider {
     pub(super) server: SocketAddr,
     pub(super) tokio: TokioRuntimeProvider,
 }
 
-impl RuntimeProvider for Connected {
+impl RuntimeProvider for ConnectedProvider {
     type Handle = <TokioRuntimeProvider as RuntimeProvider>::Handle;
     type Timer = <TokioRuntimeProvider as RuntimeProvider>::Timer;
     type Udp = ConnectedUdp;
@@ -65,7 +65,8 @@ impl DnsUdpSocket for ConnectedUdp {
         self.0.poll_recv_from(cx, &mut buf).map_ok(|from| (buf.filled().len(), from))
     }
 
-    /// tokio's `poll_recv_from`, which this stands on by default, is not woken by an error alone.
+    /// The default implementation uses Tokio's `poll_recv_from`, which a socket error does not
+    /// wake.
     fn recv_from<'socket, 'buf, 'both>(
         &'socket self,
         buf: &'buf mut [u8],

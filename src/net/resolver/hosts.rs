@@ -1,9 +1,9 @@
-//! `/etc/hosts`, as hosts(5) has it.
+//! Parsing of `/etc/hosts`, as specified in hosts(5).
 
 use std::net::IpAddr;
 
-/// Addresses of `name`, in the order of the file. Read as bytes: a comment in another encoding, or
-/// a line that means nothing, costs no other line.
+/// Returns the addresses of `name` in file order. The file is parsed as bytes, so that an invalid
+/// line or a non-UTF-8 comment does not affect other lines.
 pub(super) fn addresses(text: &[u8], name: &str) -> Vec<IpAddr> {
     let wanted = name.strip_suffix('.').unwrap_or(name);
     text.split(|&byte| byte == b'\n')
@@ -22,7 +22,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_byte_of_latin_1_costs_no_other_line() {
+    fn non_utf8_bytes_do_not_affect_other_lines() {
         let text =
             b"10.0.0.1 app # B\xfcro\n\xfcber 10.0.0.2 app\n10.0.0.3 m\xfcnchen app\r\n::1 App";
         let found = ["10.0.0.1", "10.0.0.3", "::1"].map(|ip| ip.parse::<IpAddr>().unwrap());

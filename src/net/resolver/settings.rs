@@ -1,4 +1,4 @@
-//! `/etc/resolv.conf`, as resolv.conf(5) has it: whom to ask, for which names, how long.
+//! Parsing of `/etc/resolv.conf`, as specified in resolv.conf(5).
 
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV6};
 use std::time::Duration;
@@ -6,50 +6,50 @@ use std::time::Duration;
 use hickory_resolver::proto::rr::Name;
 use resolv_conf::{Config, ScopedIp};
 
-/// How names are looked up at name servers.
+/// Name servers, search domains and query options.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Settings {
-    /// In the order in which they are asked.
+    /// Name servers in query order.
     pub(super) servers: Vec<SocketAddr>,
-    /// No server is named: the one on this machine is asked, if there is any.
-    pub(super) none_named: bool,
-    pub(super) suffixes: Vec<Name>,
-    /// A name with fewer dots is tried with the suffixes first.
+    /// The file lists no name server, so `servers` contains only localhost.
+    pub(super) no_server_configured: bool,
+    pub(super) search_domains: Vec<Name>,
+    /// A name with fewer dots is tried with the search domains first.
     pub(super) ndots: usize,
-    /// How long to wait for one server.
+    /// Timeout for one query to one server.
     pub(super) timeout: Duration,
-    /// How often each server is asked.
+    /// Number of attempts per server.
     pub(super) attempts: usize,
     pub(super) rotate: bool,
     pub(super) tcp_only: bool,
     pub(super) edns: bool,
     pub(super) no_ipv6: bool,
-    /// A name without a dot is never tried without a suffix.
-    pub(super) no_top_level: bool,
+    /// Never query a single-label name without a search domain.
+    pub(super) no_tld_query: bool,
 }
 
 impl Settings {
-    /// Reads the file; what means nothing in it is passed over. `own_domain` is the domain of this
-    /// host's name, which is the suffix when the file has none.
-    pub(super) fn parse(text: &[u8], own_domain: Option<String>, port: u16) -> Settings {
-        // The parser would take an empty `search` for a list; the C library passes over it.
+    /// Parses the file, ignoring invalid lines. `local_domain` is the domain part of the hostname,
+    /// which is the default search domain.
+    pub(super) fn parse(text: &[u8], local_domain: Option<String>, port: u16) -> Settings {
+        // libc ignores an empty `search` line, whereas the parser would treat it as an empty list.
         let lines = text.split(|&byte| byte == b'\n').filter(|line| line.trim_ascii() != b"search");
         let (config, _) = Config::parse_with_errors(&lines.collect::<Vec<_>>().join(&b'\n'));
         let mut servers: Vec<_> =
             config.nameservers.iter().filter_map(|server| address(server, port)).collect();
-        let none_named = servers.is_empty();
-        if none_named {
+        let no_server_configured = servers.is_empty();
+        if no_server_configured {
             servers.push((Ipv4Addr::LOCALHOST, port).into());
         }
-        let mut suffixes: Vec<_> = config.get_last_search_or_domain().cloned().collect();
+        let mut search_domains: Vec<_> = config.get_last_search_or_domain().cloned().collect();
         if config.get_search().is_none() && config.get_domain().is_none() {
-            suffixes.extend(own_domain);
+            search_domains.extend(local_domain);
         }
-        // The bounds are those of the C library.
+        // The bounds match libc.
         Settings {
             servers,
-            none_named,
-            suffixes: suffixes
+            no_server_configured,
+            search_domains: search_domains
                 .iter()
                 .filter_map(|name| Name::from_str_relaxed(name).ok())
                 .collect(),
@@ -60,25 +60,25 @@ impl Settings {
             tcp_only: config.use_vc,
             edns: config.edns0,
             no_ipv6: config.no_aaaa,
-            no_top_level: config.no_tld_query,
+            no_tld_query: config.no_tld_query,
         }
     }
 
-    /// The names to ask for in turn, until one has an address; none when `name` is not one.
+    /// Returns the fully qualified names to try, in order. The list is empty if `name` is invalid.
     pub(super) fn candidates(&self, name: &str) -> Vec<Name> {
-        // Relaxed: hosts of containers have underscores in their names.
+        // Relaxed parsing allows underscores, which occur in container names.
         let Ok(name) = Name::from_str_relaxed(name) else { return Vec::new() };
-        let mut whole = name.clone();
-        whole.set_fqdn(true);
-        // No server is ever asked for localhost (RFC 6761).
+        let mut fqdn = name.clone();
+        fqdn.set_fqdn(true);
+        // `localhost` is never sent to a server (RFC 6761).
         if name.is_fqdn() || name.is_localhost() {
-            return vec![whole];
+            return vec![fqdn];
         }
         let dots = name.iter().count().saturating_sub(1);
         let suffixed =
-            self.suffixes.iter().filter_map(|suffix| name.clone().append_domain(suffix).ok());
-        let last = (!(self.no_top_level && dots == 0)).then(|| whole.clone());
-        let first = (dots >= self.ndots).then_some(whole);
+            self.search_domains.iter().filter_map(|suffix| name.clone().append_domain(suffix).ok());
+        let last = (!(self.no_tld_query && dots == 0)).then(|| fqdn.clone());
+        let first = (dots >= self.ndots).then_some(fqdn);
         let mut names: Vec<Name> = Vec::new();
         for name in first.into_iter().chain(suffixed).chain(last) {
             if !names.contains(&name) {
@@ -88,11 +88,11 @@ impl Settings {
         names
     }
 
-    /// Which servers to ask in turn, until one answers: each in its order, and all of them again.
-    /// `asked` counts earlier questions, for `rotate`.
-    pub(super) fn turns(&self, asked: usize) -> impl Iterator<Item = usize> + use<> {
-        let (servers, first) = (self.servers.len(), if self.rotate { asked } else { 0 });
-        (0..self.attempts * servers).map(move |turn| first.wrapping_add(turn) % servers)
+    /// Returns the indexes of the servers to try: all servers in order, repeated for each attempt.
+    /// `query_count` is the number of earlier queries, which determines the first server with `rotate`.
+    pub(super) fn query_order(&self, query_count: usize) -> impl Iterator<Item = usize> + use<> {
+        let (servers, first) = (self.servers.len(), if self.rotate { query_count } else { 0 });
+        (0..self.attempts * servers).map(move |attempt| first.wrapping_add(attempt) % servers)
     }
 }
 
@@ -107,10 +107,10 @@ fn address(server: &ScopedIp, port: u16) -> Option<SocketAddr> {
     }
 }
 
-/// An interface that is not there has no server either.
+/// Returns `None` if the interface does not exist, in which case the server is skipped.
 fn interface_index(name: &str) -> Option<u32> {
     let name = std::ffi::CString::new(name).ok()?;
-    // SAFETY: a string that ends with a zero byte.
+    // SAFETY: `name` is a valid NUL-terminated string.
     let index = unsafe { libc::if_nametoindex(name.as_ptr()) };
     (index != 0).then_some(index)
 }
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn servers_are_asked_in_the_order_of_the_file_and_all_of_them_again() {
+    fn servers_are_queried_in_file_order_for_each_attempt() {
         let read = settings(
             "# ours\nnameserver 10.0.0.2\nnameserver fd00::1 # far\nnameserver fe80::1%lo\n\
              nameserver fe80::1%absent\nnameserver nonsense\noptions timeout:2 attempts:3",
@@ -136,29 +136,29 @@ mod tests {
         let servers = ["10.0.0.2:53", "[fd00::1]:53", "[fe80::1%1]:53"];
         assert_eq!(read.servers, servers.map(|server| server.parse().unwrap()));
         assert_eq!(read.timeout, Duration::from_secs(2));
-        assert_eq!(read.turns(7).collect::<Vec<_>>(), [0, 1, 2, 0, 1, 2, 0, 1, 2]);
+        assert_eq!(read.query_order(7).collect::<Vec<_>>(), [0, 1, 2, 0, 1, 2, 0, 1, 2]);
         let rotated = settings("nameserver 10.0.0.1\nnameserver 10.0.0.2\noptions rotate");
-        assert_eq!(rotated.turns(7).collect::<Vec<_>>(), [1, 0, 1, 0]);
+        assert_eq!(rotated.query_order(7).collect::<Vec<_>>(), [1, 0, 1, 0]);
     }
 
     #[test]
-    fn without_a_server_the_one_on_this_machine_is_asked() {
+    fn defaults_to_a_name_server_on_localhost() {
         for text in ["", "search lan", "nameserver"] {
             let read = settings(text);
             assert_eq!(read.servers, ["127.0.0.1:53".parse().unwrap()]);
-            assert!(read.none_named);
+            assert!(read.no_server_configured);
         }
-        assert!(!settings("nameserver 127.0.0.1").none_named);
+        assert!(!settings("nameserver 127.0.0.1").no_server_configured);
     }
 
     #[test]
-    fn senseless_options_are_brought_within_bounds() {
+    fn options_are_clamped() {
         let read = settings("options timeout:0 attempts:0 ndots:99");
         assert_eq!((read.timeout, read.attempts, read.ndots), (Duration::from_secs(1), 1, 15));
     }
 
     #[test]
-    fn the_last_of_search_and_domain_counts_and_without_either_the_hosts_own_domain() {
+    fn last_search_or_domain_line_wins_over_the_local_domain() {
         assert_eq!(
             names("domain a.test\nsearch b.test c.test", "app"),
             ["app.b.test.", "app.c.test.", "app."]
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn dots_decide_whether_a_name_is_tried_as_it_is_first() {
+    fn ndots_decides_whether_the_bare_name_is_tried_first() {
         let kubernetes = "search web.svc.cluster.test svc.cluster.test\noptions ndots:5";
         assert_eq!(
             names(kubernetes, "db.data"),
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn the_root_among_the_suffixes_is_the_name_as_it_is() {
+    fn root_search_domain_yields_the_bare_name() {
         assert_eq!(names("search .", "db"), ["db."]);
         assert_eq!(names("search . lan", "db"), ["db.", "db.lan."]);
         assert_eq!(names("search .", "db.data"), ["db.data."]);

@@ -10,31 +10,31 @@ use hickory_proto::serialize::binary::{BinDecodable, BinEncodable};
 use super::families::Reach;
 use super::*;
 
-/// What a name server says to a question.
+/// The mock server's reply to a query.
 #[derive(Clone, Debug)]
 enum Reply {
-    Has(&'static [&'static str]),
+    Addresses(&'static [&'static str]),
     Code(ResponseCode),
-    /// Points to other servers.
+    /// A referral to other servers.
     Referral,
-    Silence,
+    Timeout,
 }
 
 const SERVFAIL: Reply = Reply::Code(ResponseCode::ServFail);
-const NO_DATA: Reply = Reply::Has(&[]);
+const NO_DATA: Reply = Reply::Addresses(&[]);
 
-/// A name server on loopback, over UDP and TCP. What it was not told of does not exist.
+/// A mock name server on loopback, over UDP and TCP. It returns NXDOMAIN for unknown names.
 #[derive(Clone, Default)]
 struct NameServer(Arc<Mutex<Zone>>);
 
 #[derive(Default)]
 struct Zone {
     replies: HashMap<(String, RecordType), Reply>,
-    /// Names in the order of questions, with those over TCP as `tcp …`.
-    asked: Vec<String>,
+    /// The queried names in order. Queries over TCP have the prefix `tcp `.
+    queried: Vec<String>,
     ttl: u32,
-    /// More than so many addresses do not fit into a datagram.
-    room: usize,
+    /// A UDP response with more addresses than this is truncated.
+    max_udp_addresses: usize,
 }
 
 impl NameServer {
@@ -44,10 +44,10 @@ impl NameServer {
         zone.replies.insert((format!("{name}."), RecordType::AAAA), v6);
     }
 
-    fn asked(&self) -> Vec<String> {
-        let mut asked = std::mem::take(&mut self.0.lock().asked);
-        asked.dedup();
-        asked
+    fn queried(&self) -> Vec<String> {
+        let mut queried = std::mem::take(&mut self.0.lock().queried);
+        queried.dedup();
+        queried
     }
 
     fn answer(&self, question: &[u8], tcp: bool) -> Option<Vec<u8>> {
@@ -55,15 +55,15 @@ impl NameServer {
         let question = query.queries[0].clone();
         let mut zone = self.0.lock();
         let name = question.name().to_ascii();
-        zone.asked.push(if tcp { format!("tcp {name}") } else { name.clone() });
+        zone.queried.push(if tcp { format!("tcp {name}") } else { name.clone() });
         let mut answer = Message::new(query.metadata.id, MessageType::Response, OpCode::Query);
         answer.metadata.recursion_available = true;
         let no_such_name = Reply::Code(ResponseCode::NXDomain);
         match zone.replies.get(&(name, question.query_type())).unwrap_or(&no_such_name) {
-            Reply::Has(addresses) if !tcp && addresses.len() > zone.room => {
+            Reply::Addresses(addresses) if !tcp && addresses.len() > zone.max_udp_addresses => {
                 answer.metadata.truncation = true;
             }
-            Reply::Has(addresses) => {
+            Reply::Addresses(addresses) => {
                 for ip in *addresses {
                     let data = RData::from(ip.parse::<IpAddr>().unwrap());
                     answer.add_answer(Record::from_rdata(question.name().clone(), zone.ttl, data));
@@ -74,7 +74,7 @@ impl NameServer {
                 let other = RData::NS(NS(Name::from_ascii("ns.test.").unwrap()));
                 answer.add_authority(Record::from_rdata(question.name().clone(), 60, other));
             }
-            Reply::Silence => return None,
+            Reply::Timeout => return None,
         }
         answer.add_query(question);
         Some(answer.to_bytes().unwrap())
@@ -86,7 +86,7 @@ impl NameServer {
             let mut buf = [0; 1500];
             while let Ok((n, from)) = udp.recv_from(&mut buf) {
                 if let Some(answer) = server.answer(&buf[..n], false) {
-                    // An asker that has given up is gone.
+                    // The client may have timed out and closed its socket.
                     let _ = udp.send_to(&answer, from);
                 }
             }
@@ -108,7 +108,7 @@ impl NameServer {
     }
 }
 
-/// Name servers on 127.0.0.1, 127.0.0.2 and so on, and one port.
+/// Starts name servers on 127.0.0.1, 127.0.0.2 and so on, all on the same port.
 fn name_servers<const N: usize>() -> (u16, [NameServer; N]) {
     loop {
         let first = UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -125,7 +125,7 @@ fn name_servers<const N: usize>() -> (u16, [NameServer; N]) {
             port,
             std::array::from_fn(|_| {
                 let server = NameServer::default();
-                (server.0.lock().ttl, server.0.lock().room) = (120, 20);
+                (server.0.lock().ttl, server.0.lock().max_udp_addresses) = (120, 20);
                 let (udp, tcp) = sockets.remove(0);
                 server.serve(udp, tcp);
                 server
@@ -134,22 +134,22 @@ fn name_servers<const N: usize>() -> (u16, [NameServer; N]) {
     }
 }
 
-/// `resolv.conf` and `hosts` of a machine with both families.
-struct Machine {
+/// A dual-stack resolver with temporary `resolv.conf` and `hosts` files.
+struct Fixture {
     _dir: tempfile::TempDir,
     resolv_conf: PathBuf,
     hosts: PathBuf,
     resolver: Resolver,
 }
 
-impl Machine {
-    fn new(port: u16, resolv_conf: &str) -> Machine {
+impl Fixture {
+    fn new(port: u16, resolv_conf: &str) -> Fixture {
         let dir = tempfile::tempdir().unwrap();
         let (path, hosts) = (dir.path().join("resolv.conf"), dir.path().join("hosts"));
         fs::write(&path, resolv_conf).unwrap();
         let resolver = Resolver::from_files(path.clone(), hosts.clone(), String::new(), port);
         let resolver = Resolver { families: || Families::ALL, ..resolver };
-        Machine { _dir: dir, resolv_conf: path, hosts, resolver }
+        Fixture { _dir: dir, resolv_conf: path, hosts, resolver }
     }
 
     async fn resolve(&self, name: &str) -> Result<Resolved, ResolveError> {
@@ -163,198 +163,206 @@ impl Machine {
 }
 
 #[tokio::test]
-async fn an_address_is_its_own_answer() {
+async fn ip_address_resolves_to_itself() {
     let ip: IpAddr = "10.1.2.3".parse().unwrap();
-    let resolver = Machine::new(1, "").resolver;
+    let resolver = Fixture::new(1, "").resolver;
     assert_eq!(resolver.resolve(&Host::Ip(ip)).await.unwrap().addresses, [ip]);
 }
 
 #[tokio::test]
-async fn without_a_name_server_the_hosts_file_still_answers() {
+async fn hosts_file_works_without_a_name_server() {
     for resolv_conf in ["", "search lan\n"] {
-        let machine = Machine::new(1, resolv_conf);
+        let fixture = Fixture::new(1, resolv_conf);
         let text = b"127.0.0.1 localhost # B\xfcro\n10.0.0.2 App.lan app # b.lan\n::1 app\n";
-        fs::write(&machine.hosts, text).unwrap();
-        assert_eq!(machine.addresses("APP").await, ["10.0.0.2", "::1"]);
-        let commented = machine.resolve("b.lan").await;
+        fs::write(&fixture.hosts, text).unwrap();
+        assert_eq!(fixture.addresses("APP").await, ["10.0.0.2", "::1"]);
+        let commented = fixture.resolve("b.lan").await;
         assert!(matches!(commented, Err(ResolveError::NoServer(_))), "{commented:?}");
     }
 }
 
 #[tokio::test]
-async fn changed_files_are_seen() {
+async fn file_changes_take_effect() {
     let (port, [one, two]) = name_servers();
-    let machine = Machine::new(port, "nameserver 127.0.0.1\n");
-    one.set("app.test", Reply::Has(&["10.0.0.1"]), NO_DATA);
-    two.set("app.test", Reply::Has(&["10.0.0.2"]), NO_DATA);
-    assert_eq!(machine.addresses("app.test").await, ["10.0.0.1"]);
-    fs::write(&machine.resolv_conf, "nameserver 127.0.0.2\n").unwrap();
-    assert_eq!(machine.addresses("app.test").await, ["10.0.0.2"]);
+    let fixture = Fixture::new(port, "nameserver 127.0.0.1\n");
+    one.set("app.test", Reply::Addresses(&["10.0.0.1"]), NO_DATA);
+    two.set("app.test", Reply::Addresses(&["10.0.0.2"]), NO_DATA);
+    assert_eq!(fixture.addresses("app.test").await, ["10.0.0.1"]);
+    fs::write(&fixture.resolv_conf, "nameserver 127.0.0.2\n").unwrap();
+    assert_eq!(fixture.addresses("app.test").await, ["10.0.0.2"]);
     for ip in ["10.0.0.3", "10.0.0.4"] {
-        fs::write(&machine.hosts, format!("{ip} app.test")).unwrap();
-        assert_eq!(machine.addresses("app.test").await, [ip]);
+        fs::write(&fixture.hosts, format!("{ip} app.test")).unwrap();
+        assert_eq!(fixture.addresses("app.test").await, [ip]);
     }
 }
 
 #[tokio::test]
-async fn both_families_are_asked_for_and_come_sorted_with_their_ttl() {
+async fn both_families_are_returned_sorted_and_cached() {
     let (port, [server]) = name_servers();
-    server.set("app.test", Reply::Has(&["10.0.0.9", "10.0.0.1"]), Reply::Has(&["fd00::1"]));
-    let machine = Machine::new(port, "nameserver 127.0.0.1");
-    let found = machine.resolve("app.test").await.unwrap();
+    server.set(
+        "app.test",
+        Reply::Addresses(&["10.0.0.9", "10.0.0.1"]),
+        Reply::Addresses(&["fd00::1"]),
+    );
+    let fixture = Fixture::new(port, "nameserver 127.0.0.1");
+    let found = fixture.resolve("app.test").await.unwrap();
     let wanted = ["10.0.0.1", "10.0.0.9", "fd00::1"].map(|ip| ip.parse::<IpAddr>().unwrap());
     assert_eq!((found.addresses, found.unanswered), (wanted.to_vec(), None));
     assert!(found.valid_for > Duration::from_secs(100), "{:?}", found.valid_for);
     assert!(found.valid_for <= Duration::from_secs(120), "{:?}", found.valid_for);
-    server.asked();
-    machine.resolve("app.test").await.unwrap();
-    assert!(server.asked().is_empty(), "an answer is kept for as long as it is valid");
+    server.queried();
+    fixture.resolve("app.test").await.unwrap();
+    assert!(server.queried().is_empty(), "the answer is cached for its TTL");
 }
 
 #[tokio::test]
-async fn a_ttl_of_zero_causes_no_busy_loop() {
+async fn zero_ttl_is_raised_to_the_minimum() {
     let (port, [server]) = name_servers();
     server.0.lock().ttl = 0;
-    server.set("app.test", Reply::Has(&["10.0.0.1"]), NO_DATA);
-    let machine = Machine::new(port, "nameserver 127.0.0.1");
-    assert_eq!(machine.resolve("app.test").await.unwrap().valid_for, LEAST_VALID);
+    server.set("app.test", Reply::Addresses(&["10.0.0.1"]), NO_DATA);
+    let fixture = Fixture::new(port, "nameserver 127.0.0.1");
+    assert_eq!(fixture.resolve("app.test").await.unwrap().valid_for, MIN_TTL);
 }
 
 #[tokio::test]
-async fn a_name_that_does_not_exist_is_told_from_servers_that_do_not_answer() {
+async fn nxdomain_is_distinguished_from_a_timeout() {
     let (port, [server]) = name_servers();
-    let machine = Machine::new(port, "nameserver 127.0.0.1\noptions timeout:1 attempts:1");
-    let unknown = machine.resolve("none.test").await;
+    let fixture = Fixture::new(port, "nameserver 127.0.0.1\noptions timeout:1 attempts:1");
+    let unknown = fixture.resolve("none.test").await;
     assert!(matches!(unknown, Err(ResolveError::NoAddress(_))), "{unknown:?}");
-    server.set("app.test", Reply::Silence, Reply::Silence);
-    let unanswered = machine.resolve("app.test").await;
+    server.set("app.test", Reply::Timeout, Reply::Timeout);
+    let unanswered = fixture.resolve("app.test").await;
     assert!(matches!(unanswered, Err(ResolveError::Failed { .. })), "{unanswered:?}");
 }
 
-/// The second server is a public one that knows other addresses, as with split DNS and as in
-/// Kubernetes: raced, it would win now and then.
+/// With split DNS, as in Kubernetes, the second server is public and returns different addresses.
+/// If the servers were raced, it would sometimes win.
 #[tokio::test]
-async fn the_second_server_is_asked_only_when_the_first_has_no_answer() {
+async fn second_server_is_queried_only_if_the_first_fails() {
     let (port, [first, second]) = name_servers();
     let resolv_conf = "nameserver 127.0.0.1\nnameserver 127.0.0.2\noptions timeout:1";
-    let machine = Machine::new(port, resolv_conf);
-    first.set("app.test", Reply::Has(&["10.0.0.1"]), NO_DATA);
-    second.set("app.test", Reply::Has(&["10.0.0.2"]), NO_DATA);
-    second.set("inner.test", Reply::Has(&["10.0.0.2"]), NO_DATA);
-    assert_eq!(machine.addresses("app.test").await, ["10.0.0.1"]);
-    let denied = machine.resolve("inner.test").await;
+    let fixture = Fixture::new(port, resolv_conf);
+    first.set("app.test", Reply::Addresses(&["10.0.0.1"]), NO_DATA);
+    second.set("app.test", Reply::Addresses(&["10.0.0.2"]), NO_DATA);
+    second.set("inner.test", Reply::Addresses(&["10.0.0.2"]), NO_DATA);
+    assert_eq!(fixture.addresses("app.test").await, ["10.0.0.1"]);
+    let denied = fixture.resolve("inner.test").await;
     assert!(matches!(denied, Err(ResolveError::NoAddress(_))), "{denied:?}");
-    assert!(second.asked().is_empty());
+    assert!(second.queried().is_empty());
 
     let refused = Reply::Code(ResponseCode::Refused);
     for (name, reply) in [
         ("servfail.test", SERVFAIL),
         ("refused.test", refused),
         ("referral.test", Reply::Referral),
-        ("silence.test", Reply::Silence),
+        ("silence.test", Reply::Timeout),
     ] {
         first.set(name, reply.clone(), reply);
-        second.set(name, Reply::Has(&["10.0.0.2"]), Reply::Has(&["fd00::2"]));
-        assert_eq!(machine.addresses(name).await, ["10.0.0.2", "fd00::2"], "{name}");
-        assert_eq!(first.asked().last().unwrap(), &format!("{name}."), "the first is still first");
+        second.set(name, Reply::Addresses(&["10.0.0.2"]), Reply::Addresses(&["fd00::2"]));
+        assert_eq!(fixture.addresses(name).await, ["10.0.0.2", "fd00::2"], "{name}");
+        assert_eq!(
+            first.queried().last().unwrap(),
+            &format!("{name}."),
+            "the first is still first"
+        );
     }
 }
 
 #[tokio::test]
-async fn the_second_server_takes_no_address_away_when_the_first_fails_for_one_family() {
+async fn fallback_nxdomain_marks_the_family_as_unanswered() {
     let (port, [first, _public]) = name_servers();
-    let machine = Machine::new(port, "nameserver 127.0.0.1\nnameserver 127.0.0.2");
-    first.set("app.test", SERVFAIL, Reply::Has(&["fd00::1"]));
-    assert_eq!(machine.resolve("app.test").await.unwrap().unanswered, Some(Family::V4));
+    let fixture = Fixture::new(port, "nameserver 127.0.0.1\nnameserver 127.0.0.2");
+    first.set("app.test", SERVFAIL, Reply::Addresses(&["fd00::1"]));
+    assert_eq!(fixture.resolve("app.test").await.unwrap().unanswered, Some(Family::V4));
 }
 
 #[tokio::test]
-async fn a_server_that_is_not_there_costs_no_wait() {
+async fn closed_port_fails_over_immediately() {
     let (port, [server]) = name_servers();
-    server.set("app.test", Reply::Has(&["10.0.0.1"]), NO_DATA);
+    server.set("app.test", Reply::Addresses(&["10.0.0.1"]), NO_DATA);
     let resolv_conf = "nameserver 127.0.0.9\nnameserver 127.0.0.1\noptions timeout:30";
-    let found = Machine::new(port, resolv_conf);
+    let found = Fixture::new(port, resolv_conf);
     let found = tokio::time::timeout(Duration::from_secs(10), found.addresses("app.test")).await;
     assert_eq!(found.unwrap(), ["10.0.0.1"]);
 }
 
 #[tokio::test]
-async fn an_answer_too_long_for_a_datagram_comes_over_tcp() {
+async fn truncated_response_is_retried_over_tcp() {
     let (port, [server]) = name_servers();
-    server.0.lock().room = 1;
-    server.set("app.test", Reply::Has(&["10.0.0.1", "10.0.0.2"]), NO_DATA);
-    let machine = Machine::new(port, "nameserver 127.0.0.1");
-    assert_eq!(machine.addresses("app.test").await, ["10.0.0.1", "10.0.0.2"]);
-    assert!(server.asked().contains(&"tcp app.test.".to_owned()));
+    server.0.lock().max_udp_addresses = 1;
+    server.set("app.test", Reply::Addresses(&["10.0.0.1", "10.0.0.2"]), NO_DATA);
+    let fixture = Fixture::new(port, "nameserver 127.0.0.1");
+    assert_eq!(fixture.addresses("app.test").await, ["10.0.0.1", "10.0.0.2"]);
+    assert!(server.queried().contains(&"tcp app.test.".to_owned()));
 }
 
 #[tokio::test]
-async fn an_outage_of_one_family_is_told_from_a_name_without_its_addresses() {
+async fn failure_of_one_family_is_distinguished_from_no_records() {
     let (port, [server]) = name_servers();
-    let machine = Machine::new(port, "nameserver 127.0.0.1\noptions timeout:1 attempts:1");
+    let fixture = Fixture::new(port, "nameserver 127.0.0.1\noptions timeout:1 attempts:1");
     for (name, v4, v6, unanswered) in [
-        ("a.test", SERVFAIL, Reply::Has(&["fd00::1"]), Some(Family::V4)),
-        ("b.test", Reply::Has(&["10.0.0.1"]), Reply::Silence, Some(Family::V6)),
-        ("c.test", Reply::Has(&["10.0.0.1"]), NO_DATA, None),
-        // As some servers say that know A alone (RFC 4074).
-        ("d.test", Reply::Has(&["10.0.0.1"]), Reply::Code(ResponseCode::NXDomain), None),
+        ("a.test", SERVFAIL, Reply::Addresses(&["fd00::1"]), Some(Family::V4)),
+        ("b.test", Reply::Addresses(&["10.0.0.1"]), Reply::Timeout, Some(Family::V6)),
+        ("c.test", Reply::Addresses(&["10.0.0.1"]), NO_DATA, None),
+        // Some IPv4-only servers return NXDOMAIN for AAAA queries (RFC 4074).
+        ("d.test", Reply::Addresses(&["10.0.0.1"]), Reply::Code(ResponseCode::NXDomain), None),
     ] {
         server.set(name, v4, v6);
-        assert_eq!(machine.resolve(name).await.unwrap().unanswered, unanswered, "{name}");
+        assert_eq!(fixture.resolve(name).await.unwrap().unanswered, unanswered, "{name}");
     }
     server.set("e.test", SERVFAIL, NO_DATA);
-    let unknown = machine.resolve("e.test").await;
+    let unknown = fixture.resolve("e.test").await;
     assert!(matches!(unknown, Err(ResolveError::Failed { .. })), "{unknown:?}");
 }
 
 #[tokio::test]
-async fn the_first_suffix_with_an_address_of_either_family_serves_both() {
+async fn first_search_domain_with_any_address_wins() {
     let (port, [server]) = name_servers();
-    let machine = Machine::new(port, "nameserver 127.0.0.1\nsearch a.test b.test c.test");
-    // Says "no data" for what does not exist, as signed zones of some providers do.
+    let fixture = Fixture::new(port, "nameserver 127.0.0.1\nsearch a.test b.test c.test");
+    // Some providers' signed zones return NODATA for names that do not exist.
     server.set("app.a.test", NO_DATA, NO_DATA);
-    server.set("app.b.test", NO_DATA, Reply::Has(&["fd00::1"]));
-    server.set("app.c.test", Reply::Has(&["10.0.0.3"]), Reply::Has(&["fd00::3"]));
-    assert_eq!(machine.addresses("app").await, ["fd00::1"]);
-    assert_eq!(server.asked().last().unwrap(), "app.b.test.");
+    server.set("app.b.test", NO_DATA, Reply::Addresses(&["fd00::1"]));
+    server.set("app.c.test", Reply::Addresses(&["10.0.0.3"]), Reply::Addresses(&["fd00::3"]));
+    assert_eq!(fixture.addresses("app").await, ["fd00::1"]);
+    assert_eq!(server.queried().last().unwrap(), "app.b.test.");
 }
 
 #[tokio::test]
-async fn an_outage_does_not_move_on_to_the_next_suffix() {
+async fn server_failure_ends_the_search() {
     let (port, [server]) = name_servers();
-    let machine = Machine::new(port, "nameserver 127.0.0.1\nsearch a.test b.test");
-    server.set("app.b.test", Reply::Has(&["10.0.0.2"]), Reply::Has(&["fd00::2"]));
+    let fixture = Fixture::new(port, "nameserver 127.0.0.1\nsearch a.test b.test");
+    server.set("app.b.test", Reply::Addresses(&["10.0.0.2"]), Reply::Addresses(&["fd00::2"]));
     for (v4, v6) in [(SERVFAIL, SERVFAIL), (SERVFAIL, NO_DATA), (NO_DATA, SERVFAIL)] {
         server.set("app.a.test", v4, v6);
-        let unknown = machine.resolve("app").await;
+        let unknown = fixture.resolve("app").await;
         assert!(matches!(unknown, Err(ResolveError::Failed { .. })), "{unknown:?}");
     }
-    assert!(!server.asked().contains(&"app.b.test.".to_owned()));
+    assert!(!server.queried().contains(&"app.b.test.".to_owned()));
 }
 
 #[tokio::test]
-async fn addresses_of_a_family_that_the_host_lacks_are_left_out() {
+async fn unreachable_addresses_are_filtered() {
     let (port, [server]) = name_servers();
-    let mut machine = Machine::new(port, "nameserver 127.0.0.1\nsearch a.test b.test");
-    machine.resolver.families = || Families { v4: Reach::Beyond, v6: Reach::ThisHost };
-    server.set("app.a.test", NO_DATA, Reply::Has(&["fd00::1"]));
-    server.set("app.b.test", Reply::Has(&["10.0.0.2"]), Reply::Has(&["fd00::2"]));
-    assert_eq!(machine.addresses("app").await, ["10.0.0.2"]);
-    server.set("far", NO_DATA, Reply::Has(&["fd00::1"]));
-    let error = machine.resolve("far").await.unwrap_err().to_string();
+    let mut fixture = Fixture::new(port, "nameserver 127.0.0.1\nsearch a.test b.test");
+    fixture.resolver.families = || Families { v4: Reach::Routable, v6: Reach::LoopbackOnly };
+    server.set("app.a.test", NO_DATA, Reply::Addresses(&["fd00::1"]));
+    server.set("app.b.test", Reply::Addresses(&["10.0.0.2"]), Reply::Addresses(&["fd00::2"]));
+    assert_eq!(fixture.addresses("app").await, ["10.0.0.2"]);
+    server.set("far", NO_DATA, Reply::Addresses(&["fd00::1"]));
+    let error = fixture.resolve("far").await.unwrap_err().to_string();
     assert!(error.contains("that this host lacks"), "{error}");
-    fs::write(&machine.hosts, "fd00::3 db\n10.0.0.3 db\n").unwrap();
-    assert_eq!(machine.addresses("db").await, ["10.0.0.3"]);
+    fs::write(&fixture.hosts, "fd00::3 db\n10.0.0.3 db\n").unwrap();
+    assert_eq!(fixture.addresses("db").await, ["10.0.0.3"]);
 }
 
 #[tokio::test]
-async fn the_environment_counts_more_than_the_file() {
+async fn environment_overrides_resolv_conf() {
     let (port, [server]) = name_servers();
-    server.set("app.b.test", Reply::Has(&["10.0.0.2"]), NO_DATA);
-    let machine = Machine::new(port, "nameserver 127.0.0.1\nsearch a.test");
+    server.set("app.b.test", Reply::Addresses(&["10.0.0.2"]), NO_DATA);
+    let fixture = Fixture::new(port, "nameserver 127.0.0.1\nsearch a.test");
     let environment = "\nsearch b.test".to_owned();
-    let (path, hosts) = (machine.resolv_conf.clone(), machine.hosts.clone());
+    let (path, hosts) = (fixture.resolv_conf.clone(), fixture.hosts.clone());
     let resolver = Resolver::from_files(path, hosts, environment, port);
-    let machine = Machine { resolver, ..machine };
-    assert_eq!(machine.addresses("app").await, ["10.0.0.2"]);
+    let fixture = Fixture { resolver, ..fixture };
+    assert_eq!(fixture.addresses("app").await, ["10.0.0.2"]);
 }

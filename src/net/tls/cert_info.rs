@@ -1,4 +1,4 @@
-//! The names, dates and purposes in a certificate.
+//! Extraction of names, validity period and key usage from X.509 certificates.
 
 use std::path::Path;
 
@@ -13,37 +13,39 @@ use x509_cert::name::Name;
 use super::expiry::{Expiring, ExpiringKind};
 use crate::base::{Identity, hex};
 
-/// The common name's object identifier.
+/// OID of the common name attribute.
 const COMMON_NAME: &str = "2.5.4.3";
-/// What an extended key usage may name (RFC 5280, 4.2.1.12).
-const SERVERS: &str = "1.3.6.1.5.5.7.3.1";
-const CLIENTS: &str = "1.3.6.1.5.5.7.3.2";
-const ANYTHING: &str = "2.5.29.37.0";
+/// OIDs of extended key usages (RFC 5280, section 4.2.1.12).
+const SERVER_AUTH: &str = "1.3.6.1.5.5.7.3.1";
+const CLIENT_AUTH: &str = "1.3.6.1.5.5.7.3.2";
+const ANY_USAGE: &str = "2.5.29.37.0";
 
-/// What is read from a certificate.
+/// Metadata from an X.509 certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertInfo {
-    /// Its names.
+    /// The common name and subject alternative names.
     pub identity: Identity,
-    /// The whole subject, as RFC 4514 writes it.
+    /// The subject in RFC 4514 format.
     pub subject: String,
-    /// From when on it is good, milliseconds since 1970.
+    /// Start of the validity period, in Unix milliseconds.
     pub not_before_ms: u64,
-    /// Until when it is good, milliseconds since 1970.
+    /// End of the validity period, in Unix milliseconds.
     pub not_after_ms: u64,
-    /// The serial number, hex.
+    /// The serial number in hexadecimal.
     pub serial: String,
-    /// Whether a server may show it. Without an extended key usage it is for everything.
+    /// Whether the extended key usage allows server authentication. True if the extension is
+    /// absent.
     pub for_servers: bool,
-    /// Whether a client may.
+    /// Whether the extended key usage allows client authentication. True if the extension is
+    /// absent.
     pub for_clients: bool,
 }
 
 impl CertInfo {
-    /// Reads a certificate in DER.
+    /// Parses a DER-encoded certificate.
     ///
     /// # Errors
-    /// It is not one.
+    /// The certificate is malformed.
     pub fn of(certificate: &CertificateDer<'_>) -> Result<CertInfo, Error> {
         let certificate = Certificate::from_der(certificate)?;
         let certificate = certificate.tbs_certificate();
@@ -54,8 +56,7 @@ impl CertInfo {
         if let Some((_, names)) = certificate.get_extension::<SubjectAltName>()? {
             for name in names.0 {
                 match name {
-                    // Case does not matter (RFC 4343), and with all in lower case later comparisons
-                    // need not mind it.
+                    // DNS names are case-insensitive (RFC 4343), so normalize them once here.
                     GeneralName::DnsName(name) => {
                         identity.dns.push(name.as_str().to_ascii_lowercase());
                     }
@@ -67,9 +68,10 @@ impl CertInfo {
             }
         }
         let usage = certificate.get_extension::<ExtendedKeyUsage>()?;
-        let is_for = |purpose: &str| {
-            let named = |one: &ObjectIdentifier| [purpose, ANYTHING].contains(&&*one.to_string());
-            usage.as_ref().is_none_or(|(_, usage)| usage.0.iter().any(named))
+        let allows = |purpose: &str| {
+            let matches_purpose =
+                |oid: &ObjectIdentifier| [purpose, ANY_USAGE].contains(&&*oid.to_string());
+            usage.as_ref().is_none_or(|(_, usage)| usage.0.iter().any(matches_purpose))
         };
         let serial = certificate.serial_number().as_bytes();
         Ok(CertInfo {
@@ -78,12 +80,12 @@ impl CertInfo {
             not_before_ms: millis(&validity.not_before),
             not_after_ms: millis(&validity.not_after),
             serial: hex(serial),
-            for_servers: is_for(SERVERS),
-            for_clients: is_for(CLIENTS),
+            for_servers: allows(SERVER_AUTH),
+            for_clients: allows(CLIENT_AUTH),
         })
     }
 
-    /// The name that messages have for it.
+    /// Returns the name to use in messages.
     pub(super) fn name(&self) -> &str {
         match self.identity.name() {
             "" => &self.subject,
@@ -91,7 +93,7 @@ impl CertInfo {
         }
     }
 
-    /// The dates of this certificate, which was read from `file`.
+    /// Returns the validity period of this certificate, which was loaded from `file`.
     pub(super) fn dated(&self, kind: ExpiringKind, file: &Path) -> Expiring {
         Expiring {
             kind,
@@ -104,18 +106,18 @@ impl CertInfo {
     }
 }
 
-/// The subject of a certificate in DER, itself in DER: what links an issuer to what it issued.
+/// Returns the DER-encoded subject, for matching against the issuer of other certificates.
 pub(super) fn subject(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
     Certificate::from_der(certificate).ok()?.tbs_certificate().subject().to_der().ok()
 }
 
-/// The subject of who issued a certificate, likewise.
+/// Returns the DER-encoded issuer.
 pub(super) fn issuer(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
     Certificate::from_der(certificate).ok()?.tbs_certificate().issuer().to_der().ok()
 }
 
-/// The name that messages have for an issuer.
-pub(super) fn short(name: &Name) -> String {
+/// Returns the common name, or the full name if there is none.
+pub(super) fn display_name(name: &Name) -> String {
     common_name(name).unwrap_or_else(|| name.to_string())
 }
 

@@ -1,4 +1,4 @@
-//! Verification of client certificates, and the identity that they give.
+//! Client certificate verification and identity extraction.
 
 use std::sync::Arc;
 
@@ -17,69 +17,69 @@ use super::provider;
 use super::setup_error::SetupError;
 use crate::base::Identity;
 
-/// Accepts certificates that the authorities have signed and not revoked, if they hold a name.
+/// Accepts a certificate if it chains to a trusted CA, is not revoked, and contains a name.
 #[derive(Debug)]
 pub(super) struct ClientVerifier {
-    by_authority: Arc<dyn ClientCertVerifier>,
-    /// The same with each set of revocation lists. Authorities that renewed their key and kept
-    /// their name need several; empty: nothing is revoked.
-    by_lists: Vec<Arc<dyn ClientCertVerifier>>,
+    without_crls: Arc<dyn ClientCertVerifier>,
+    /// One verifier per CRL set. There are several if a CA rotated its key and kept its name, and
+    /// none if no CRLs are configured.
+    with_crl_sets: Vec<Arc<dyn ClientCertVerifier>>,
     pub(super) required: bool,
 }
 
-/// Rules of authorization and limits go by names: a certificate without one would slip past them
-/// all.
+/// Authorization and limits are keyed by name, so a certificate without one would bypass them.
 #[derive(Debug, thiserror::Error)]
 #[error("it has no identity (no common name, DNS name or URI)")]
-struct Nameless;
+struct MissingIdentity;
 
 impl ClientVerifier {
     pub(super) fn new(plan: &ClientsPlan) -> Result<ClientVerifier, SetupError> {
         let roots = Arc::new(plan.ca.store());
         let verifier = |lists: Vec<CertificateRevocationListDer<'static>>| {
             let (roots, provider) = (Arc::clone(&roots), Arc::clone(provider()));
-            // The whole chain is checked, and a certificate whose issuer has no list is refused: as
-            // OpenSSL does it wherever it checks at all. A list that is out of date holds until a
-            // newer one comes.
+            // As in OpenSSL with CRL checks enabled, a certificate whose issuer has no CRL is
+            // rejected. The entire chain is checked. An expired CRL is enforced until it is
+            // replaced.
             let builder =
                 WebPkiClientVerifier::builder_with_provider(roots, provider).with_crls(lists);
             let builder = if plan.required { builder } else { builder.allow_unauthenticated() };
             builder.build().map_err(|error| SetupError::Clients(error.to_string()))
         };
         let sets = plan.crl.as_ref().map(|lists| lists.sets(&plan.ca.certificates));
-        let by_lists = sets.into_iter().flatten().map(verifier).collect::<Result<_, _>>()?;
+        let with_crl_sets = sets.into_iter().flatten().map(verifier).collect::<Result<_, _>>()?;
         Ok(ClientVerifier {
-            by_authority: verifier(Vec::new())?,
-            by_lists,
+            without_crls: verifier(Vec::new())?,
+            with_crl_sets,
             required: plan.required,
         })
     }
 
-    /// Whether the chain is good and none of it revoked.
+    /// Verifies the chain and checks that no certificate in it is revoked.
     fn verify_chain(
         &self,
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        for verifier in &self.by_lists {
+        for verifier in &self.with_crl_sets {
             match verifier.verify_client_cert(end_entity, intermediates, now) {
-                Err(error) if is_of_another_key(&error) => {}
-                verdict => return verdict,
+                Err(error) if is_crl_key_mismatch(&error) => {}
+                result => return result,
             }
         }
-        let verified = self.by_authority.verify_client_cert(end_entity, intermediates, now)?;
-        match self.by_lists.is_empty() {
+        let verified = self.without_crls.verify_client_cert(end_entity, intermediates, now)?;
+        match self.with_crl_sets.is_empty() {
             true => Ok(verified),
-            // Its issuer is trusted and has no list, only a namesake has.
+            // The issuer is trusted, but the only CRL is from another CA with the same name.
             false => Err(CertificateError::UnknownRevocationStatus.into()),
         }
     }
 }
 
-/// Whether a list is at fault that another key of the same name has signed. With such a fault
-/// nothing is said yet: rustls reports one only where no certificate was found revoked.
-fn is_of_another_key(error: &Error) -> bool {
+/// Whether verification failed because a CRL was signed by another key with the same issuer name.
+/// The result is then inconclusive: rustls reports this error only if it found no revoked
+/// certificate.
+fn is_crl_key_mismatch(error: &Error) -> bool {
     use {CertRevocationListError as List, CertificateError as Bad};
     matches!(
         error,
@@ -91,11 +91,11 @@ fn is_of_another_key(error: &Error) -> bool {
     )
 }
 
-/// The identity of a client certificate's holder.
+/// Extracts the client's identity from its certificate.
 pub(super) fn identity(certificate: &CertificateDer<'_>) -> Result<Identity, CertificateError> {
     let info = CertInfo::of(certificate).map_err(|_| CertificateError::BadEncoding)?;
     if info.identity.names().all(str::is_empty) {
-        return Err(CertificateError::Other(OtherError(Arc::new(Nameless))));
+        return Err(CertificateError::Other(OtherError(Arc::new(MissingIdentity))));
     }
     Ok(info.identity)
 }
@@ -106,7 +106,7 @@ impl ClientCertVerifier for ClientVerifier {
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.by_authority.root_hint_subjects()
+        self.without_crls.root_hint_subjects()
     }
 
     fn verify_client_cert(
@@ -126,7 +126,7 @@ impl ClientCertVerifier for ClientVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.by_authority.verify_tls12_signature(message, cert, dss)
+        self.without_crls.verify_tls12_signature(message, cert, dss)
     }
 
     fn verify_tls13_signature(
@@ -135,10 +135,10 @@ impl ClientCertVerifier for ClientVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.by_authority.verify_tls13_signature(message, cert, dss)
+        self.without_crls.verify_tls13_signature(message, cert, dss)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.by_authority.supported_verify_schemes()
+        self.without_crls.supported_verify_schemes()
     }
 }

@@ -1,4 +1,4 @@
-//! Revocation lists as their file holds them.
+//! Loading of certificate revocation lists (CRLs).
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
@@ -11,52 +11,52 @@ use x509_cert::der::{Decode as _, Encode as _, Error};
 use x509_cert::ext::pkix::AuthorityKeyIdentifier;
 use x509_cert::time::Time;
 
-use super::cert_info::{short, subject};
+use super::cert_info::{display_name, subject};
 use super::expiry::{Expiring, ExpiringKind};
-use super::material::{FileRole, MaterialError, all};
+use super::material::{FileRole, MaterialError, read_all};
 use super::public_key::PublicKey;
 
-/// The object identifier of the extension that names an issuing distribution point.
-const DISTRIBUTION_POINT: &str = "2.5.29.28";
-/// That of the extension that names the issuer's key.
-const AUTHORITY_KEY: &str = "2.5.29.35";
+/// OID of the issuing distribution point extension.
+const ISSUING_DISTRIBUTION_POINT: &str = "2.5.29.28";
+/// OID of the authority key identifier extension.
+const AUTHORITY_KEY_ID: &str = "2.5.29.35";
 
 /// Certificate revocation lists.
 #[derive(Clone, PartialEq)]
 pub struct RevocationLists {
-    /// Where they were read.
+    /// The file that the CRLs were loaded from.
     pub file: PathBuf,
     pub(super) lists: Vec<CertificateRevocationListDer<'static>>,
-    /// The issuer and the dates of each list.
+    /// Metadata for each entry of `lists`.
     infos: Vec<CrlInfo>,
 }
 
-/// The issuer and the dates of a list.
+/// The issuer, scope and validity period of a CRL.
 #[derive(Clone, PartialEq)]
 struct CrlInfo {
-    /// The issuer's name, DER.
+    /// The issuer's DER-encoded name.
     issuer: Vec<u8>,
-    /// The identifier of the issuer's key: an authority may have renewed its key and kept its name.
+    /// The issuer's key identifier. A CA can rotate its key and keep its name.
     key_id: Option<Vec<u8>>,
-    /// The part of its issuer's certificates that it covers (the issuing distribution point, DER);
-    /// `None`: all.
-    part: Option<Vec<u8>>,
-    /// The issuer's name as messages have it.
+    /// The DER-encoded issuing distribution point. `None` if the CRL covers all of the issuer's
+    /// certificates.
+    scope: Option<Vec<u8>>,
+    /// The issuer's name for use in messages.
     name: String,
     from_ms: u64,
-    /// When a newer one is due.
+    /// `nextUpdate`, in Unix milliseconds.
     until_ms: Option<u64>,
 }
 
 impl RevocationLists {
-    /// Reads revocation lists, PEM or a single one in DER. Where an issuer has several by the same
-    /// key for the same part, only the newest counts.
+    /// Loads CRLs from a PEM file, or a single CRL from a DER file. If several have the same
+    /// issuer, key and scope, only the newest is used.
     ///
     /// # Errors
-    /// The file cannot be read, holds no list, or one that is broken.
+    /// The file is unreadable, contains no CRL, or contains a malformed one.
     pub fn read(file: PathBuf) -> Result<RevocationLists, MaterialError> {
         let lists: Vec<CertificateRevocationListDer<'static>> =
-            all(FileRole::Crl, &file, "revocation list")?;
+            read_all(FileRole::Crl, &file, "revocation list")?;
         let infos =
             lists.iter().map(CrlInfo::of).collect::<Result<Vec<_>, _>>().map_err(|error| {
                 let what = format!("a revocation list in {} is malformed: {error}", file.display());
@@ -66,20 +66,20 @@ impl RevocationLists {
         all.sort_by_key(|(_, info)| std::cmp::Reverse(info.from_ms));
         let mut seen = HashSet::new();
         all.retain(|(_, info)| {
-            // Without the key's identifier only the authorities tell whose it is.
+            // Without a key identifier, the signer is known only once the CAs are available.
             info.key_id.is_none()
-                || seen.insert((info.issuer.clone(), info.key_id.clone(), info.part.clone()))
+                || seen.insert((info.issuer.clone(), info.key_id.clone(), info.scope.clone()))
         });
         let (lists, infos) = all.into_iter().unzip();
         Ok(RevocationLists { file, lists, infos })
     }
 
-    /// The lists with their dates, where a newer one is due at all.
+    /// Returns the validity periods of the CRLs that have a `nextUpdate`.
     pub fn dated(&self) -> impl Iterator<Item = Expiring> {
         let mut seen = HashSet::new();
         let newest = self.infos.iter().filter(move |info| {
-            // An old list that another one follows may be out of date.
-            seen.insert((&info.issuer, &info.key_id, &info.part))
+            // A superseded CRL is allowed to be expired.
+            seen.insert((&info.issuer, &info.key_id, &info.scope))
         });
         newest.filter_map(|info| {
             Some(Expiring {
@@ -93,53 +93,59 @@ impl RevocationLists {
         })
     }
 
-    /// Whether this authority has signed one of them.
-    pub(super) fn is_of(&self, authority: &CertificateDer<'_>) -> bool {
-        Authority::read(authority).is_none_or(|authority| {
-            self.lists.iter().zip(&self.infos).any(|(list, info)| authority.has_signed(list, info))
+    /// Whether `ca` signed one of the CRLs.
+    pub(super) fn has_crl_from(&self, ca: &CertificateDer<'_>) -> bool {
+        Ca::read(ca).is_none_or(|ca| {
+            self.lists.iter().zip(&self.infos).any(|(list, info)| ca.has_signed(list, info))
         })
     }
 
-    /// The lists in sets in which no name has two keys: a verifier finds lists by their issuer's
-    /// name alone, and takes the first. For each chain from `authorities` there is a set with the
-    /// lists of all keys in it, where it is in the file at all.
+    /// Groups the CRLs into sets in which each issuer name has only one key. This is necessary
+    /// because the verifier looks up a CRL by issuer name alone and uses the first match. For each
+    /// chain from `cas`, one set contains the available CRLs of all keys in that chain.
     ///
-    /// A chain has one of `authorities`, and mostly one issuer below it: the sets are as many as the
-    /// most keys that one name has among the former, times the same among the others.
+    /// A chain has one trusted CA and usually at most one intermediate. The number of sets is
+    /// therefore the maximum number of keys per trusted name times the maximum per intermediate
+    /// name.
     pub(super) fn sets(
         &self,
-        authorities: &[CertificateDer<'_>],
+        cas: &[CertificateDer<'_>],
     ) -> Vec<Vec<CertificateRevocationListDer<'static>>> {
-        let authorities: Vec<_> = authorities.iter().filter_map(Authority::read).collect();
+        let cas: Vec<_> = cas.iter().filter_map(Ca::read).collect();
         let mut signers: HashMap<&[u8], Vec<Signer<'_>>> = HashMap::new();
         let mut seen = HashSet::new();
-        let mut placed = Vec::new();
-        // The newest come first.
+        let mut indexed = Vec::new();
+        // The CRLs are sorted newest first.
         for (list, info) in self.lists.iter().zip(&self.infos) {
-            let signer = self.signer(list, info, &authorities);
-            if seen.insert((&info.issuer, signer, &info.part)) {
-                let of_name = signers.entry(&info.issuer).or_default();
-                let place = of_name.iter().position(|one| *one == signer).unwrap_or(of_name.len());
-                if place == of_name.len() {
-                    of_name.push(signer);
+            let signer = self.signer(list, info, &cas);
+            if seen.insert((&info.issuer, signer, &info.scope)) {
+                let same_issuer = signers.entry(&info.issuer).or_default();
+                let index = same_issuer
+                    .iter()
+                    .position(|candidate| *candidate == signer)
+                    .unwrap_or(same_issuer.len());
+                if index == same_issuer.len() {
+                    same_issuer.push(signer);
                 }
-                let trusted = authorities.iter().any(|one| one.name == info.issuer);
-                placed.push((list, &info.issuer, trusted, place));
+                let trusted = cas.iter().any(|candidate| candidate.name == info.issuer);
+                indexed.push((list, &info.issuer, trusted, index));
             }
         }
-        let most = |of: bool| {
-            let keys = placed.iter().filter(|(_, _, trusted, _)| *trusted == of);
-            keys.map(|(.., place)| place + 1).max().unwrap_or(1)
+        let max_keys = |of: bool| {
+            let keys = indexed.iter().filter(|(_, _, trusted, _)| *trusted == of);
+            keys.map(|(.., index)| index + 1).max().unwrap_or(1)
         };
-        let pairs = (0..most(true)).flat_map(|one| (0..most(false)).map(move |other| (one, other)));
-        let set = |(one, other): (usize, usize)| {
-            let fits = |issuer: &Vec<u8>, trusted: bool, place: usize| {
+        let pairs = (0..max_keys(true))
+            .flat_map(|root| (0..max_keys(false)).map(move |intermediate| (root, intermediate)));
+        let set = |(root, intermediate): (usize, usize)| {
+            let is_selected = |issuer: &Vec<u8>, trusted: bool, index: usize| {
                 let last = signers[issuer.as_slice()].len() - 1;
-                place == if trusted { one } else { other }.min(last)
+                index == if trusted { root } else { intermediate }.min(last)
             };
-            let own =
-                placed.iter().filter(|(_, issuer, trusted, place)| fits(issuer, *trusted, *place));
-            own.map(|(list, ..)| (*list).clone()).collect()
+            let selected = indexed
+                .iter()
+                .filter(|(_, issuer, trusted, index)| is_selected(issuer, *trusted, *index));
+            selected.map(|(list, ..)| (*list).clone()).collect()
         };
         pairs.map(set).collect()
     }
@@ -148,47 +154,48 @@ impl RevocationLists {
         &'a self,
         list: &CertificateRevocationListDer<'_>,
         info: &'a CrlInfo,
-        authorities: &[Authority],
+        cas: &[Ca],
     ) -> Signer<'a> {
-        if let Some(place) = authorities.iter().position(|one| one.has_signed(list, info)) {
-            return Signer::Trusted(place);
+        if let Some(index) = cas.iter().position(|candidate| candidate.has_signed(list, info)) {
+            return Signer::Trusted(index);
         }
-        // Two lists of one key must never pass for those of two: the older one would hold on. So a
-        // name counts as one key unless all its lists name theirs.
-        let mut of_name = self.infos.iter().filter(|other| other.issuer == info.issuer);
-        let all_named = of_name.all(|other| other.key_id.is_some());
-        Signer::Other(info.key_id.as_deref().filter(|_| all_named))
+        // Two CRLs from one key must not be attributed to different keys, or the older one would
+        // stay in effect. An issuer therefore counts as one key unless all of its CRLs have a key
+        // identifier.
+        let mut same_issuer = self.infos.iter().filter(|other| other.issuer == info.issuer);
+        let all_have_key_id = same_issuer.all(|other| other.key_id.is_some());
+        Signer::Other(info.key_id.as_deref().filter(|_| all_have_key_id))
     }
 
-    /// The lists, DER.
+    /// Returns the DER encoding of each CRL.
     pub fn der(&self) -> impl Iterator<Item = &[u8]> {
         self.lists.iter().map(AsRef::as_ref)
     }
 }
 
-/// Who has signed a list.
+/// The signer of a CRL.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum Signer<'a> {
-    /// The authority at this place among the trusted ones: its key fits the signature.
+    /// The trusted CA at this index, whose key verifies the signature.
     Trusted(usize),
-    /// Another, with this key's identifier: its certificate comes with the clients.
+    /// An intermediate CA with this key identifier. Clients send its certificate.
     Other(Option<&'a [u8]>),
 }
 
-/// What links an authority to its lists.
-struct Authority {
-    /// DER.
+/// The name and key that link a CA to its CRLs.
+struct Ca {
+    /// The DER-encoded subject.
     name: Vec<u8>,
     key: PublicKey,
 }
 
-impl Authority {
-    fn read(certificate: &CertificateDer<'_>) -> Option<Authority> {
-        Some(Authority { name: subject(certificate)?, key: PublicKey::of(certificate).ok()? })
+impl Ca {
+    fn read(certificate: &CertificateDer<'_>) -> Option<Ca> {
+        Some(Ca { name: subject(certificate)?, key: PublicKey::of(certificate).ok()? })
     }
 
     fn has_signed(&self, list: &CertificateRevocationListDer<'_>, info: &CrlInfo) -> bool {
-        self.name == info.issuer && self.key.has_signed_list(list)
+        self.name == info.issuer && self.key.has_signed_crl(list)
     }
 }
 
@@ -202,13 +209,13 @@ impl CrlInfo {
             let found = all.find(|extension| extension.extn_id.to_string() == id)?;
             Some(found.extn_value.as_bytes())
         };
-        let key = extension(AUTHORITY_KEY).map(AuthorityKeyIdentifier::from_der);
+        let key = extension(AUTHORITY_KEY_ID).map(AuthorityKeyIdentifier::from_der);
         let key_id = key.and_then(|key| key.ok()?.key_identifier);
         Ok(CrlInfo {
             issuer: list.issuer.to_der()?,
             key_id: key_id.map(|id| id.as_bytes().to_vec()),
-            part: extension(DISTRIBUTION_POINT).map(<[u8]>::to_vec),
-            name: short(&list.issuer),
+            scope: extension(ISSUING_DISTRIBUTION_POINT).map(<[u8]>::to_vec),
+            name: display_name(&list.issuer),
             from_ms: millis(list.this_update),
             until_ms: list.next_update.map(millis),
         })

@@ -1,45 +1,45 @@
-//! What expires: certificates, authorities, revocation lists, OCSP responses.
+//! Expiry warnings for certificates, CAs, CRLs and OCSP responses.
 
 use std::path::PathBuf;
 
 use crate::base::time;
 
 const DAY: u64 = 24 * 3600 * 1000;
-/// Time before its end at which a certificate is reported, so that it can be renewed at leisure.
-const SOON: u64 = 14 * DAY;
+/// How long before expiry a certificate is reported, to leave time for renewal.
+const WARNING_PERIOD: u64 = 14 * DAY;
 
-/// Something in use that expires.
+/// The validity period of a certificate, CRL or OCSP response in use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Expiring {
-    /// What it is.
+    /// The kind of item.
     pub kind: ExpiringKind,
-    /// Where it was read.
+    /// The file that it was loaded from.
     pub file: PathBuf,
-    /// The name of its holder; of a revocation list: that of its issuer.
+    /// The name of the certificate's subject, or of the CRL's issuer.
     pub name: String,
-    /// The serial number of the certificate, hex; of a revocation list none.
+    /// The certificate's serial number in hexadecimal. Empty for a CRL.
     pub serial: String,
-    /// From when on it is good, milliseconds since 1970.
+    /// Start of the validity period, in Unix milliseconds.
     pub from_ms: u64,
-    /// Until when it is good, milliseconds since 1970.
+    /// End of the validity period, in Unix milliseconds.
     pub until_ms: u64,
 }
 
-/// The kinds of things that expire.
+/// The kinds of items that expire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum ExpiringKind {
-    /// A certificate that is shown.
+    /// A certificate that is presented to peers.
     Certificate,
-    /// A certificate that others are checked by.
+    /// A trusted CA certificate.
     Authority,
-    /// A revocation list, until its next update.
+    /// A CRL, which expires at its `nextUpdate`.
     RevocationList,
-    /// An OCSP response, until its next update.
+    /// An OCSP response, which expires at its `nextUpdate`.
     OcspResponse,
 }
 
 impl ExpiringKind {
-    /// The label in metrics.
+    /// Returns the metric label.
     pub fn label(self) -> &'static str {
         match self {
             ExpiringKind::Certificate => "certificate",
@@ -51,7 +51,7 @@ impl ExpiringKind {
 }
 
 impl Expiring {
-    /// What it is, in words, to begin a sentence with.
+    /// Describes the item as the subject of a sentence.
     pub fn subject(&self) -> String {
         let (file, name) = (self.file.display(), &self.name);
         match self.kind {
@@ -62,14 +62,15 @@ impl Expiring {
         }
     }
 
-    /// What is wrong with its dates at `now_ms`, and what follows from it; `None`: nothing for the
-    /// next two weeks. Lists and responses live for days only, and are reported when they are over.
+    /// Describes a validity problem at `now_ms` and its consequence, if there is one. Certificates
+    /// are reported 14 days before they expire. CRLs and OCSP responses are short-lived, so they
+    /// get no advance warning.
     pub fn trouble(&self, now_ms: u64) -> Option<String> {
         let day = |ms| time::rfc3339(ms)[..10].to_owned();
         let (from, until) = (self.from_ms, self.until_ms);
-        let renewed = matches!(self.kind, ExpiringKind::Certificate | ExpiringKind::Authority);
+        let warns_early = matches!(self.kind, ExpiringKind::Certificate | ExpiringKind::Authority);
         if until <= now_ms {
-            let then = match self.kind {
+            let consequence = match self.kind {
                 ExpiringKind::Certificate => "is no longer trusted",
                 ExpiringKind::Authority => "is still trusted until it is removed from the file",
                 ExpiringKind::RevocationList => {
@@ -77,17 +78,17 @@ impl Expiring {
                 }
                 ExpiringKind::OcspResponse => "is no longer stapled",
             };
-            Some(format!("expired on {}, and {then}", day(until)))
+            Some(format!("expired on {}, and {consequence}", day(until)))
         } else if from > now_ms {
             Some(format!("is not valid before {}", day(from)))
-        } else if renewed && until - now_ms < SOON {
+        } else if warns_early && until - now_ms < WARNING_PERIOD {
             Some(format!("expires on {}, in {} days", day(until), (until - now_ms) / DAY))
         } else {
             None
         }
     }
 
-    /// How to mend it.
+    /// Returns a hint on how to fix the problem.
     pub fn remedy(&self) -> &'static str {
         match self.kind {
             ExpiringKind::Certificate => "renew the certificate and overwrite the file",
@@ -105,7 +106,7 @@ impl Expiring {
 mod tests {
     use super::*;
 
-    fn dated(kind: ExpiringKind) -> Expiring {
+    fn expiring(kind: ExpiringKind) -> Expiring {
         Expiring {
             kind,
             file: PathBuf::from("file"),
@@ -117,30 +118,30 @@ mod tests {
     }
 
     #[test]
-    fn the_last_two_weeks_and_what_lies_outside_are_trouble() {
-        let certificate = dated(ExpiringKind::Certificate);
+    fn reports_expiring_expired_and_not_yet_valid_certificates() {
+        let certificate = expiring(ExpiringKind::Certificate);
         let trouble = |ms| certificate.trouble(ms);
         assert_eq!(trouble(1_050 * DAY), None);
         assert_eq!(trouble(1_086 * DAY), None);
         let soon = trouble(1_086 * DAY + 1);
         assert_eq!(soon.as_deref(), Some("expires on 1973-01-05, in 13 days"));
-        let over = trouble(1_100 * DAY);
-        assert_eq!(over.as_deref(), Some("expired on 1973-01-05, and is no longer trusted"));
+        let expired = trouble(1_100 * DAY);
+        assert_eq!(expired.as_deref(), Some("expired on 1973-01-05, and is no longer trusted"));
         let early = trouble(999 * DAY);
         assert_eq!(early.as_deref(), Some("is not valid before 1972-09-27"));
     }
 
     #[test]
-    fn what_is_fetched_every_few_days_is_reported_when_it_is_over() {
-        for (kind, then) in [
+    fn crls_and_ocsp_responses_are_reported_only_after_expiry() {
+        for (kind, consequence) in [
             (ExpiringKind::RevocationList, "still enforced"),
             (ExpiringKind::OcspResponse, "no longer stapled"),
             (ExpiringKind::Authority, "still trusted"),
         ] {
-            let fetched = kind != ExpiringKind::Authority;
-            assert_eq!(dated(kind).trouble(1_100 * DAY - 1).is_none(), fetched, "{kind:?}");
-            let over = dated(kind).trouble(1_100 * DAY).unwrap();
-            assert!(over.contains(then), "{over}");
+            let short_lived = kind != ExpiringKind::Authority;
+            assert_eq!(expiring(kind).trouble(1_100 * DAY - 1).is_none(), short_lived, "{kind:?}");
+            let expired = expiring(kind).trouble(1_100 * DAY).unwrap();
+            assert!(expired.contains(consequence), "{expired}");
         }
     }
 }

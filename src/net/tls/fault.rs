@@ -1,34 +1,34 @@
-//! Why a handshake failed.
+//! Classification of TLS handshake failures.
 
 use std::io;
 
 use rustls::{CertificateError, Error, InvalidMessage, PeerIncompatible};
 
-/// Why a handshake failed.
+/// The reason that a TLS handshake failed.
 #[derive(Debug, thiserror::Error)]
 pub enum HandshakeFault {
-    /// The peer's connection failed, or ended before the handshake did.
+    /// The connection failed or closed during the handshake.
     #[error("the peer disconnected: {0}")]
     Gone(io::Error),
-    /// No version, cipher suite or the like in common.
+    /// The peers have no protocol version, cipher suite or other parameter in common.
     #[error("incompatible TLS parameters: {0}")]
     Incompatible(Error),
-    /// A certificate is demanded and none was shown.
+    /// A client certificate is required, but none was presented.
     #[error("no client certificate was presented")]
     NoCertificate,
-    /// The certificate is no longer good, or not yet.
+    /// The certificate has expired or is not yet valid.
     #[error("the certificate has expired or is not yet valid")]
     Expired,
     /// The certificate is on a revocation list.
     #[error("the certificate is revoked")]
     Revoked,
-    /// No trusted authority has signed the certificate, or it is for something else.
+    /// The certificate is not signed by a trusted CA, or is not valid for this use.
     #[error("the certificate is not trusted: {}", describe(.0))]
     Untrusted(Error),
-    /// The peer broke the handshake off: it does not trust ours, for example.
+    /// The peer sent an alert, for example because it does not trust our certificate.
     #[error("the peer rejected the handshake: {0}")]
     Refused(Error),
-    /// What the peer sent is not as TLS demands it.
+    /// The peer violated the TLS protocol.
     #[error("{}", describe(.0))]
     Protocol(Error),
 }
@@ -69,10 +69,10 @@ impl From<Error> for HandshakeFault {
     }
 }
 
-/// The error in words, where rustls has names.
+/// Describes errors for which rustls would print only a variant name.
 fn describe(error: &Error) -> String {
     use CertificateError as Bad;
-    let words = match error {
+    let description = match error {
         Error::InvalidCertRevocationList(error) => {
             return format!("its issuer's revocation list is invalid: {error:?}");
         }
@@ -89,10 +89,10 @@ fn describe(error: &Error) -> String {
             "it does not match the pinned certificate"
         }
         Error::InvalidCertificate(Bad::Other(error)) => return error.to_string(),
-        // Its first byte is none that a record begins with.
+        // The first byte is not a TLS record type.
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => "the peer does not use TLS",
         Error::InvalidCertificate(error) => return error.to_string(),
         error => return error.to_string(),
     };
-    words.to_owned()
+    description.to_owned()
 }

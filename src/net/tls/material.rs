@@ -1,4 +1,4 @@
-//! Certificates and keys as their files hold them, and how such files are read.
+//! Loading of certificates, private keys and OCSP responses from files.
 
 use std::fmt;
 use std::io::Read as _;
@@ -19,63 +19,63 @@ use crate::base::file_kind::FileKind;
 mod pem;
 mod wrong_file;
 
-/// Most bytes of a file: more than any file of certificates that makes sense.
-const LARGEST: u64 = 4 << 20;
+/// Maximum file size in bytes, far above any realistic certificate bundle.
+const MAX_FILE_SIZE: u64 = 4 << 20;
 
-/// A certificate chain, its key and what goes with them.
+/// A certificate chain with its private key and optional OCSP response.
 pub struct Certificate {
-    /// Where it was read.
+    /// The files that it was loaded from.
     pub files: CertificateFiles,
-    /// The certificate's names, dates and purposes.
+    /// The leaf certificate's names, validity period and key usage.
     pub facts: CertInfo,
     key: PrivateKeyDer<'static>,
     certified: Arc<CertifiedKey>,
     stapled: Option<Stapled>,
 }
 
-/// The same with an OCSP response, which is shown as long as it is good.
+/// The certificate with an OCSP response attached, used while the response is valid.
 struct Stapled {
     certified: Arc<CertifiedKey>,
     status: OcspStatus,
 }
 
-/// The files of a certificate.
+/// The paths of a certificate's files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertificateFiles {
-    /// The chain, PEM or DER, in any order.
+    /// The certificate chain in PEM or DER, in any order.
     pub cert: PathBuf,
-    /// Its key, PEM or DER: PKCS#8, PKCS#1 or SEC1. It may be in the same file.
+    /// The private key in PEM or DER (PKCS#8, PKCS#1 or SEC1). May be the same file as `cert`.
     pub key: PathBuf,
-    /// An OCSP response, DER.
+    /// A DER-encoded OCSP response to staple.
     pub ocsp: Option<PathBuf>,
 }
 
-/// What a file is for, to tell which of several is at fault.
+/// The purpose of a file, which identifies the file that an error refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FileRole {
-    /// A chain.
+    /// A certificate chain.
     Cert,
-    /// A key.
+    /// A private key.
     Key,
     /// An OCSP response.
     Ocsp,
-    /// Authorities, or pinned certificates.
+    /// CA certificates or pinned certificates.
     Ca,
-    /// Revocation lists.
+    /// Certificate revocation lists.
     Crl,
-    /// Users with the hashes of their passwords: no file of TLS, but one that is renewed as those are.
+    /// An htpasswd file. It is unrelated to TLS, but is reloaded together with the TLS files.
     Users,
 }
 
-/// Why a file cannot be used.
+/// An error in loading a file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{what}; {remedy}")]
 pub struct MaterialError {
-    /// Which file.
+    /// The file that caused the error.
     pub which: FileRole,
-    /// What is wrong, with the file's path.
+    /// A description of the error, including the file's path.
     pub what: String,
-    /// How to mend it.
+    /// A hint on how to fix it.
     pub remedy: String,
 }
 
@@ -86,8 +86,9 @@ impl MaterialError {
 }
 
 impl CertificateFiles {
-    /// Whether the file of a certificate holds a key as well, so that none need be named. This
-    /// includes containers such as PKCS#12, for which [`Certificate::read`] explains the conversion.
+    /// Whether the certificate file also contains a private key, so that no key file is needed.
+    /// This includes containers such as PKCS#12, for which [`Certificate::read`] explains the
+    /// conversion.
     pub fn has_key(cert: &Path) -> bool {
         read(FileRole::Cert, cert).is_ok_and(|bytes| {
             let is_container = matches!(
@@ -98,7 +99,7 @@ impl CertificateFiles {
         })
     }
 
-    /// Each of them.
+    /// Returns the paths of all configured files.
     pub fn paths(&self) -> impl Iterator<Item = &Path> {
         [Some(&self.cert), Some(&self.key), self.ocsp.as_ref()]
             .into_iter()
@@ -108,16 +109,16 @@ impl CertificateFiles {
 }
 
 impl Certificate {
-    /// Reads the files and checks that they belong together.
+    /// Loads the files and checks that the key and the OCSP response match the certificate.
     ///
     /// # Errors
-    /// One cannot be read, holds nothing of its kind, or the key is not the certificate's.
+    /// A file is unreadable, lacks the expected content, or does not match the certificate.
     pub fn read(files: CertificateFiles) -> Result<Certificate, MaterialError> {
         let path = &files.cert;
-        let found: Vec<CertificateDer<'static>> = all(FileRole::Cert, path, "certificate")?;
+        let found: Vec<CertificateDer<'static>> = read_all(FileRole::Cert, path, "certificate")?;
         let keys = read_keys(&files.key);
         let (chain, key) = match &keys {
-            Ok(keys) => fitting(found, keys),
+            Ok(keys) => order_chain(found, keys),
             Err(_) => (found, None),
         };
         let facts = CertInfo::of(&chain[0]).map_err(|error| {
@@ -134,9 +135,9 @@ impl Certificate {
         Ok(Certificate { files, facts, key, certified: Arc::new(certified), stapled })
     }
 
-    /// It, and its OCSP response, with their dates.
+    /// Returns the validity periods of the certificate and of its OCSP response.
     pub fn dated(&self) -> impl Iterator<Item = Expiring> {
-        let own = self.facts.dated(ExpiringKind::Certificate, &self.files.cert);
+        let leaf = self.facts.dated(ExpiringKind::Certificate, &self.files.cert);
         let response = self.stapled.as_ref().zip(self.files.ocsp.as_ref()).and_then(
             |(Stapled { status, .. }, file)| {
                 Some(Expiring {
@@ -144,14 +145,14 @@ impl Certificate {
                     file: file.clone(),
                     from_ms: status.from_ms,
                     until_ms: status.until_ms?,
-                    ..own.clone()
+                    ..leaf.clone()
                 })
             },
         );
-        [Some(own), response].into_iter().flatten()
+        [Some(leaf), response].into_iter().flatten()
     }
 
-    /// The kind of its key, in words: a name may have a certificate of each.
+    /// Returns the key type, such as `RSA`. A server name can have one certificate per key type.
     pub fn key_kind(&self) -> &'static str {
         match self.certified.key.algorithm() {
             SignatureAlgorithm::RSA => "RSA",
@@ -161,12 +162,12 @@ impl Certificate {
         }
     }
 
-    /// What is shown to a backend, which asks for no OCSP response.
+    /// Returns the certificate without an OCSP response, as presented to backends.
     pub(super) fn certified(&self) -> &Arc<CertifiedKey> {
         &self.certified
     }
 
-    /// What is shown to a client at `now_ms`.
+    /// Returns the certificate for clients, with the OCSP response if that is valid at `now_ms`.
     pub(super) fn certified_at(&self, now_ms: u64) -> &Arc<CertifiedKey> {
         match &self.stapled {
             Some(Stapled { certified, status }) if status.is_good(now_ms) => certified,
@@ -186,15 +187,15 @@ impl Stapled {
         facts: &CertInfo,
     ) -> Result<Stapled, MaterialError> {
         let bytes = read(FileRole::Ocsp, path)?;
-        let shown = path.display();
-        let status = staple::status_of(&bytes, &facts.serial).map_err(|fault| {
+        let display_path = path.display();
+        let status = staple::status_of(&bytes, &facts.serial).map_err(|error| {
             let remedy =
                 "fetch a DER response for this certificate with `openssl ocsp -respout FILE …`";
-            MaterialError::new(FileRole::Ocsp, format!("{shown} {fault}"), remedy)
+            MaterialError::new(FileRole::Ocsp, format!("{display_path} {error}"), remedy)
         })?;
         if status.verdict != OcspVerdict::Good {
             let verdict = format!("{:?}", status.verdict).to_lowercase();
-            let what = format!("{shown} reports the certificate status as {verdict}");
+            let what = format!("{display_path} reports the certificate status as {verdict}");
             let remedy =
                 "clients would reject it, so reissue the certificate or fetch a new response";
             return Err(MaterialError::new(FileRole::Ocsp, what, remedy));
@@ -243,17 +244,18 @@ impl fmt::Debug for Certificate {
 
 pub(super) fn read(which: FileRole, path: &Path) -> Result<Vec<u8>, MaterialError> {
     let mut bytes = Vec::new();
-    let read = file::open(path).and_then(|file| file.take(LARGEST + 1).read_to_end(&mut bytes));
-    let shown = path.display();
+    let read =
+        file::open(path).and_then(|file| file.take(MAX_FILE_SIZE + 1).read_to_end(&mut bytes));
+    let display_path = path.display();
     match read {
         Err(error) => Err(MaterialError::new(
             which,
-            format!("{shown} cannot be read: {error}"),
+            format!("{display_path} cannot be read: {error}"),
             "specify the path of a readable file",
         )),
-        Ok(_) if bytes.len() as u64 > LARGEST => Err(MaterialError::new(
+        Ok(_) if bytes.len() as u64 > MAX_FILE_SIZE => Err(MaterialError::new(
             which,
-            format!("{shown} is larger than 4 MiB"),
+            format!("{display_path} is larger than 4 MiB"),
             "specify a smaller file",
         )),
         Ok(_) => Ok(bytes),
@@ -261,12 +263,12 @@ pub(super) fn read(which: FileRole, path: &Path) -> Result<Vec<u8>, MaterialErro
 }
 
 /// Reads a file, PEM or DER, that must hold at least one item; `kind` is its name in messages.
-pub(super) fn all<T: From<Vec<u8>>>(
+pub(super) fn read_all<T: From<Vec<u8>>>(
     which: FileRole,
     path: &Path,
     kind: &str,
 ) -> Result<Vec<T>, MaterialError> {
-    let found = items(which, path, &read(which, path)?)?;
+    let found = parse_items(which, path, &read(which, path)?)?;
     if found.is_empty() {
         let what = format!("{} contains no {kind}", path.display());
         let remedy = "specify the path of a PEM file (text with BEGIN and END lines)";
@@ -275,11 +277,11 @@ pub(super) fn all<T: From<Vec<u8>>>(
     Ok(found.into_iter().map(T::from).collect())
 }
 
-fn items(which: FileRole, path: &Path, bytes: &[u8]) -> Result<Vec<Vec<u8>>, MaterialError> {
+fn parse_items(which: FileRole, path: &Path, bytes: &[u8]) -> Result<Vec<Vec<u8>>, MaterialError> {
     let found = pem::read(bytes, which);
     let kind = match &found {
         // A DER file counts as one item, whatever it contains.
-        Ok(items) if !items.is_empty() => FileKind::of_binary(bytes),
+        Ok(parse_items) if !parse_items.is_empty() => FileKind::of_binary(bytes),
         Ok(_) => FileKind::of(&pem::text(bytes)),
         // Any other PEM error is more precise than a guess at the content.
         Err(_) => FileKind::of(&pem::text(bytes))
@@ -288,25 +290,28 @@ fn items(which: FileRole, path: &Path, bytes: &[u8]) -> Result<Vec<Vec<u8>>, Mat
     if let Some(error) = kind.and_then(|kind| wrong_file::error(which, path, kind)) {
         return Err(error);
     }
-    found.map_err(|fault| {
-        MaterialError::new(which, format!("{} {}", path.display(), fault.what), fault.remedy)
+    found.map_err(|error| {
+        MaterialError::new(which, format!("{} {}", path.display(), error.what), error.hint)
     })
 }
 
-/// The chain of the certificate that one of the keys is of, and that key. Where none is, the chain
-/// stays as it was, to be complained about.
-fn fitting(
+/// Finds the certificate that matches one of `keys`, orders the chain from that leaf up, and
+/// returns it with the key. If no key matches, returns the chain unchanged so that the caller can
+/// report the mismatch.
+fn order_chain(
     mut chain: Vec<CertificateDer<'static>>,
     keys: &[PrivateKeyDer<'static>],
 ) -> (Vec<CertificateDer<'static>>, Option<PrivateKeyDer<'static>>) {
-    let fits = |cert: &CertificateDer<'static>, key: &PrivateKeyDer<'static>| {
+    let key_matches = |cert: &CertificateDer<'static>, key: &PrivateKeyDer<'static>| {
         CertifiedKey::from_der(vec![cert.clone()], key.clone_key(), provider()).is_ok()
     };
-    let own = |key| Some((chain.iter().position(|cert| fits(cert, key))?, key.clone_key()));
-    let Some((own, key)) = keys.iter().find_map(own) else { return (chain, None) };
-    let mut ordered = vec![chain.remove(own)];
-    while let Some(above) = ordered.last().and_then(issuer)
-        && let Some(next) = chain.iter().position(|cert| subject(cert).as_ref() == Some(&above))
+    let find_leaf =
+        |key| Some((chain.iter().position(|cert| key_matches(cert, key))?, key.clone_key()));
+    let Some((leaf, key)) = keys.iter().find_map(find_leaf) else { return (chain, None) };
+    let mut ordered = vec![chain.remove(leaf)];
+    while let Some(issuer_name) = ordered.last().and_then(issuer)
+        && let Some(next) =
+            chain.iter().position(|cert| subject(cert).as_ref() == Some(&issuer_name))
     {
         ordered.push(chain.remove(next));
     }
@@ -314,20 +319,21 @@ fn fitting(
     (ordered, Some(key))
 }
 
-/// At least one.
+/// Reads all private keys in a file. The result is never empty.
 fn read_keys(path: &Path) -> Result<Vec<PrivateKeyDer<'static>>, MaterialError> {
     let bytes = read(FileRole::Key, path)?;
-    let shown = path.display();
+    let display_path = path.display();
     if bytes.windows(9).any(|text| text == b"ENCRYPTED") {
-        let what = format!("the key {shown} is encrypted, and passphrases are not supported");
+        let what =
+            format!("the key {display_path} is encrypted, and passphrases are not supported");
         let remedy =
             "decrypt it with `openssl pkey -in KEY -out NEW`, and let only tidegate read it";
         return Err(MaterialError::new(FileRole::Key, what, remedy));
     }
-    let found = items(FileRole::Key, path, &bytes)?;
+    let found = parse_items(FileRole::Key, path, &bytes)?;
     let keys: Vec<_> = found.into_iter().filter_map(|der| der.try_into().ok()).collect();
     if keys.is_empty() {
-        let what = format!("{shown} contains no key");
+        let what = format!("{display_path} contains no key");
         let remedy = "specify the path of a PEM file with a PKCS#8, PKCS#1 or SEC1 key";
         return Err(MaterialError::new(FileRole::Key, what, remedy));
     }
@@ -343,31 +349,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_chain_is_shown_from_the_certificate_upwards_however_its_file_has_it() {
+    fn chain_is_ordered_from_the_leaf_regardless_of_file_order() {
         let params = |name: &str, is_ca| {
             let mut params = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
             params.distinguished_name.push(DnType::CommonName, name);
             params.is_ca = is_ca;
             params
         };
-        let authority = IsCa::Ca(BasicConstraints::Unconstrained);
-        let [root_key, middle_key, key] = [(); 3].map(|()| KeyPair::generate().unwrap());
-        let root = params("root", authority);
+        let ca_constraints = IsCa::Ca(BasicConstraints::Unconstrained);
+        let [root_key, intermediate_key, key] = [(); 3].map(|()| KeyPair::generate().unwrap());
+        let root = params("root", ca_constraints);
         let root_cert = root.self_signed(&root_key).unwrap();
         let root = Issuer::new(root, root_key);
-        let middle = params("middle", authority);
-        let middle_cert = middle.signed_by(&middle_key, &root).unwrap();
-        let middle = Issuer::new(middle, middle_key);
-        let cert = params("own", IsCa::NoCa).signed_by(&key, &middle).unwrap();
+        let intermediate = params("middle", ca_constraints);
+        let intermediate_cert = intermediate.signed_by(&intermediate_key, &root).unwrap();
+        let intermediate = Issuer::new(intermediate, intermediate_key);
+        let cert = params("own", IsCa::NoCa).signed_by(&key, &intermediate).unwrap();
 
         let dir = tempfile::tempdir().unwrap();
         let file = |name: &str| dir.path().join(name);
-        let all = [&cert, &middle_cert, &root_cert];
+        let all = [&cert, &intermediate_cert, &root_cert];
         let read = |cert: &str, key: &str| {
             let files = CertificateFiles { cert: file(cert), key: file(key), ocsp: None };
             Certificate::read(files).unwrap()
         };
-        // Another key may stand before its own: people keep the old one.
+        // A key file may still contain an old key before the current one.
         let keys = [KeyPair::generate().unwrap().serialize_pem(), key.serialize_pem()].concat();
         fs::write(file("keys.pem"), keys).unwrap();
         for order in [[0, 1, 2], [2, 1, 0], [1, 2, 0], [0, 2, 1]] {

@@ -1,5 +1,5 @@
-//! TLS: certificates and what is trusted (`plan`, `material`, `roots`, `crl`, `cert_info`,
-//! `expiry`), and the sessions themselves.
+//! TLS termination and origination: configuration, certificate loading and verification, session
+//! tickets, and the sessions themselves.
 
 mod cert_info;
 mod cert_store;
@@ -50,7 +50,7 @@ pub use setup_error::SetupError;
 pub use terminate::Terminator;
 pub use tickets::{MOST_TICKET, TICKET_LIFETIME, TicketKeys, TicketSecret, TicketSet};
 
-/// The cryptography in use: AWS-LC, the post-quantum hybrid first.
+/// Returns the AWS-LC crypto provider, with the hybrid post-quantum key exchange preferred.
 pub(crate) fn provider() -> &'static Arc<CryptoProvider> {
     static PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
     PROVIDER.get_or_init(|| {

@@ -1,4 +1,4 @@
-//! TLS towards a backend.
+//! TLS origination: the client side of backend connections.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -23,66 +23,70 @@ use super::session_cache::with_session_cache;
 use super::setup_error::SetupError;
 use crate::base::{Endpoint, Host};
 
-/// Sessions remembered per backend, to be resumed.
-const SESSIONS: usize = 32;
+/// Size of each backend's session resumption cache.
+const SESSION_CACHE_SIZE: usize = 32;
 
-/// The client's side of TLS with one backend. Each backend has its own, for its sessions are its
-/// own.
+/// The TLS client for one backend. It is not shared between backends, because it holds the
+/// backend's session cache.
 pub struct Originator(Result<Setup, SetupError>);
 
 struct Setup {
     config: Arc<ClientConfig>,
     name: ServerName<'static>,
-    /// Whether `name` is configured, and not the backend's own.
-    renamed: bool,
+    /// Whether `name` is a configured override of the backend's host.
+    name_overridden: bool,
 }
 
 impl Originator {
-    /// As `plan` asks for, towards `backend`. What cannot be set up fails at every handshake;
-    /// [`Originator::fault`] reports it before.
+    /// Creates a client for `backend`. If the setup fails, every handshake fails, and
+    /// [`Originator::fault`] returns the error.
     pub fn new(plan: &OriginatePlan, backend: &Endpoint) -> Originator {
         Originator(Setup::new(plan, backend))
     }
 
-    /// The same, which offers these protocols of applications (ALPN).
+    /// Returns a copy that offers these ALPN protocols.
     pub fn offering(&self, protocols: &[&[u8]]) -> Originator {
         let protocols = protocols.iter().map(|name| name.to_vec()).collect();
         self.with(|config| config.alpn_protocols = protocols)
     }
 
-    /// The same, which remembers no sessions: every handshake is a full one.
+    /// Returns a copy that always performs a full handshake.
     pub fn without_resumption(&self) -> Originator {
         self.with(|config| config.resumption = Resumption::disabled())
     }
 
     fn with(&self, change: impl FnOnce(&mut ClientConfig)) -> Originator {
         Originator(match &self.0 {
-            Ok(Setup { config, name, renamed }) => {
+            Ok(Setup { config, name, name_overridden }) => {
                 let mut config = ClientConfig::clone(config);
                 change(&mut config);
-                Ok(Setup { config: Arc::new(config), name: name.clone(), renamed: *renamed })
+                Ok(Setup {
+                    config: Arc::new(config),
+                    name: name.clone(),
+                    name_overridden: *name_overridden,
+                })
             }
-            Err(fault) => Err(Error::General(fault.to_string()).into()),
+            Err(error) => Err(Error::General(error.to_string()).into()),
         })
     }
 
-    /// Why no handshake will succeed.
+    /// Returns the setup error, if there was one.
     pub fn fault(&self) -> Option<&SetupError> {
         self.0.as_ref().err()
     }
 
-    /// The name that the backend is asked for instead of its own.
+    /// Returns the configured DNS name that overrides the backend's host in SNI.
     pub fn server_name(&self) -> Option<&str> {
-        match self.0.as_ref().ok().filter(|setup| setup.renamed).map(|setup| &setup.name) {
+        match self.0.as_ref().ok().filter(|setup| setup.name_overridden).map(|setup| &setup.name) {
             Some(ServerName::DnsName(name)) => Some(name.as_ref()),
             _ => None,
         }
     }
 
-    /// Goes through the handshake with the backend behind `stream`.
+    /// Performs the client handshake on `stream`.
     ///
     /// # Errors
-    /// Why it failed; the backend was told by an alert.
+    /// The handshake failed. The backend has been sent an alert.
     pub async fn connect(&self, stream: &mut TcpStream) -> Result<Box<Session>, HandshakeFault> {
         let Setup { config, name, .. } = self.setup()?;
         let conn = UnbufferedClientConnection::new(Arc::clone(config), name.clone())?;
@@ -91,11 +95,11 @@ impl Originator {
         Ok(session)
     }
 
-    /// As [`Originator::connect`], for code that reads and writes by the runtime's own traits:
-    /// checks, which are few.
+    /// Like [`Originator::connect`], but returns a stream that implements Tokio's I/O traits.
+    /// Intended for low-volume uses such as health checks.
     ///
     /// # Errors
-    /// As there.
+    /// The handshake failed.
     pub async fn connect_plainly(
         &self,
         stream: TcpStream,
@@ -103,10 +107,10 @@ impl Originator {
         Ok(self.begin(stream)?.await?)
     }
 
-    /// As [`Originator::connect_plainly`], for a backend that is spoken to by HTTP/2.
+    /// Like [`Originator::connect_plainly`], but offers only `h2` through ALPN.
     ///
     /// # Errors
-    /// As there.
+    /// The handshake failed.
     pub async fn connect_plainly_by_h2(
         &self,
         stream: TcpStream,
@@ -118,11 +122,11 @@ impl Originator {
         Ok(connector.connect(name.clone(), stream).await?)
     }
 
-    /// As [`Originator::connect_plainly`], with the error as rustls has it: our own client explains
-    /// it in full.
+    /// Like [`Originator::connect_plainly`], but the returned future fails with the original rustls
+    /// error, for callers that report it in detail.
     ///
     /// # Errors
-    /// TLS could not be set up.
+    /// The TLS setup failed.
     pub fn begin(
         &self,
         stream: TcpStream,
@@ -133,7 +137,7 @@ impl Originator {
     }
 
     fn setup(&self) -> Result<&Setup, HandshakeFault> {
-        self.0.as_ref().map_err(|fault| Error::General(fault.to_string()).into())
+        self.0.as_ref().map_err(|error| Error::General(error.to_string()).into())
     }
 }
 
@@ -141,10 +145,10 @@ impl Setup {
     fn new(plan: &OriginatePlan, backend: &Endpoint) -> Result<Setup, SetupError> {
         let verifier = verifier(&plan.trust)?;
         let (verifier, resumption) = match &plan.trust {
-            Trust::System | Trust::Roots(_) => with_session_cache(verifier, SESSIONS),
-            // The dates of these certificates do not matter.
+            Trust::System | Trust::Roots(_) => with_session_cache(verifier, SESSION_CACHE_SIZE),
+            // Validity periods are ignored in these modes, so cached sessions need no expiry.
             Trust::Pinned(_) | Trust::Anybody => {
-                (verifier, Resumption::in_memory_sessions(SESSIONS))
+                (verifier, Resumption::in_memory_sessions(SESSION_CACHE_SIZE))
             }
         };
         let builder = ClientConfig::builder_with_provider(Arc::clone(provider()))
@@ -165,7 +169,7 @@ impl Setup {
             })?,
             None => server_name(&backend.host)?,
         };
-        Ok(Setup { config: Arc::new(config), name, renamed: plan.server_name.is_some() })
+        Ok(Setup { config: Arc::new(config), name, name_overridden: plan.server_name.is_some() })
     }
 }
 
@@ -184,7 +188,7 @@ fn server_name(host: &Host) -> Result<ServerName<'static>, Error> {
 }
 
 fn verifier(trust: &Trust) -> Result<Arc<dyn ServerCertVerifier>, SetupError> {
-    let by_roots = |roots: Arc<RootCertStore>| {
+    let webpki_verifier = |roots: Arc<RootCertStore>| {
         WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(provider()))
             .build()
             .map_err(|error| SetupError::Tls(Error::General(error.to_string())))
@@ -195,10 +199,10 @@ fn verifier(trust: &Trust) -> Result<Arc<dyn ServerCertVerifier>, SetupError> {
             if roots.is_empty() {
                 return Err(SetupError::NoSystemRoots);
             }
-            by_roots(roots)?
+            webpki_verifier(roots)?
         }
         Trust::Roots(roots) => Arc::new(RootsVerifier {
-            inner: by_roots(Arc::new(roots.store()))?,
+            inner: webpki_verifier(Arc::new(roots.store()))?,
             roots: roots.certificates.clone(),
         }),
         Trust::Pinned(pinned) => Arc::new(PinnedVerifier(Some(pinned.certificates.clone()))),
@@ -206,7 +210,7 @@ fn verifier(trust: &Trust) -> Result<Arc<dyn ServerCertVerifier>, SetupError> {
     })
 }
 
-/// The machine's authorities, as they were when first asked for.
+/// Returns the system's CA certificates, which are loaded once on first use.
 fn system_roots() -> Arc<RootCertStore> {
     static ROOTS: OnceLock<Arc<RootCertStore>> = OnceLock::new();
     let roots = ROOTS.get_or_init(|| {
@@ -221,21 +225,20 @@ fn system_roots() -> Arc<RootCertStore> {
     Arc::clone(roots)
 }
 
-/// Accepts what `inner` accepts, and names the remedy where an authority is no authority but the
-/// backend's own certificate.
+/// Delegates to `inner`, and adds a hint if the configured CA is the backend's own certificate.
 #[derive(Debug)]
 struct RootsVerifier {
     inner: Arc<dyn ServerCertVerifier>,
     roots: Vec<CertificateDer<'static>>,
 }
 
-/// Why a certificate is refused that is named as its own authority.
+/// The rejected certificate is itself configured as the CA.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "it is configured as its own CA but is not valid as one ({0}); use `pinned_cert` \
      instead of `ca`"
 )]
-struct OwnAuthority(CertificateError);
+struct LeafUsedAsCa(CertificateError);
 
 impl ServerCertVerifier for RootsVerifier {
     fn verify_server_cert(
@@ -249,15 +252,17 @@ impl ServerCertVerifier for RootsVerifier {
         use CertificateError as Bad;
         let verified = self.inner.verify_server_cert(end_entity, intermediates, name, ocsp, now);
         verified.map_err(|error| match error {
-            // These say what is wrong, and count as such.
+            // Keep validity errors unchanged: they are clear, and are counted separately.
             Error::InvalidCertificate(
                 Bad::Expired
                 | Bad::ExpiredContext { .. }
                 | Bad::NotValidYet
                 | Bad::NotValidYetContext { .. },
             ) => error,
-            Error::InvalidCertificate(why) if self.roots.iter().any(|root| root == end_entity) => {
-                Bad::Other(OtherError(Arc::new(OwnAuthority(why)))).into()
+            Error::InvalidCertificate(cause)
+                if self.roots.iter().any(|root| root == end_entity) =>
+            {
+                Bad::Other(OtherError(Arc::new(LeafUsedAsCa(cause)))).into()
             }
             error => error,
         })
@@ -290,7 +295,8 @@ impl ServerCertVerifier for RootsVerifier {
     }
 }
 
-/// Accepts these certificates and no others, whatever their names and dates; `None`: accepts all.
+/// Accepts only the listed certificates, ignoring names and validity periods. `None` accepts any
+/// certificate.
 #[derive(Debug)]
 struct PinnedVerifier(Option<Vec<CertificateDer<'static>>>);
 
@@ -317,7 +323,7 @@ impl ServerCertVerifier for PinnedVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        // By the key alone: rustls's own way reads the certificate by the rules of version 3.
+        // Verify with the bare key, because the rustls helper accepts only X.509 v3 certificates.
         let mapping = provider().signature_verification_algorithms.mapping;
         let algorithms = mapping.iter().find(|(scheme, _)| *scheme == dss.scheme);
         let algorithms = algorithms.map_or(&[][..], |(_, algorithms)| algorithms);

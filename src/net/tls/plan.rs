@@ -1,4 +1,4 @@
-//! Plans of TLS: with clients, and with backends.
+//! Validated TLS settings for client and backend connections.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,14 +8,15 @@ use super::material::Certificate;
 use super::roots::Roots;
 use super::route::TlsRoute;
 
-/// What a rule does with TLS.
+/// The TLS settings of a rule.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TlsPlan {
-    /// Terminated here, or passed through when its hello was read.
+    /// Whether TLS is terminated or passed through.
     pub mode: TlsMode,
-    /// A hello, and the whole handshake, must be done within this.
+    /// Time limit for reading the ClientHello and completing the handshake.
     pub handshake_timeout: Duration,
-    /// Backends by server name or protocol; clients that match none of them go to the rule's own.
+    /// Routes by server name (SNI) or ALPN protocol. Clients that match none use the rule's
+    /// backends.
     pub routes: Vec<TlsRoute>,
 }
 
@@ -35,77 +36,77 @@ impl TlsPlan {
     }
 }
 
-/// Where TLS ends.
+/// How a rule handles TLS.
 #[derive(Clone, Debug, PartialEq)]
 pub enum TlsMode {
-    /// Here.
+    /// Terminate TLS in the proxy.
     Terminate(TerminatePlan),
-    /// At the backend.
+    /// Read the ClientHello for routing, then forward the encrypted stream to the backend.
     Passthrough,
 }
 
-/// How TLS is terminated.
+/// Settings for TLS termination.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TerminatePlan {
-    /// The first is shown to clients that ask for none of the names.
+    /// Server certificates. The first is the default for clients whose server name matches none.
     pub certificates: Vec<ServedPlan>,
-    /// Whether clients show certificates.
+    /// Client certificate verification (mTLS). `None` requests no client certificate.
     pub clients: Option<ClientsPlan>,
-    /// Lowest version spoken.
+    /// Minimum protocol version.
     pub min_version: TlsVersion,
-    /// Protocols (ALPN) by preference; empty: none is negotiated.
+    /// ALPN protocols in order of preference. An empty list disables ALPN.
     pub alpn: Vec<Vec<u8>>,
 }
 
-/// A certificate and the name that it is shown for.
+/// A server certificate and the server name that selects it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ServedPlan {
-    /// Lower case, exact or `*.example.com`; `None`: the names in the certificate.
+    /// A lowercase name, exact or `*.example.com`. `None` uses the names in the certificate.
     pub server_name: Option<String>,
-    /// What is shown.
+    /// The certificate to present.
     pub certificate: Arc<Certificate>,
 }
 
-/// Which client certificates are taken.
+/// Settings for verifying client certificates.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ClientsPlan {
-    /// The authorities that may have signed them.
+    /// Trusted CAs.
     pub ca: Arc<Roots>,
-    /// Whether one must be shown.
+    /// Whether clients must present a certificate.
     pub required: bool,
-    /// Lists of those that are no longer good.
+    /// Certificate revocation lists (CRLs).
     pub crl: Option<Arc<RevocationLists>>,
 }
 
-/// Versions of TLS.
+/// A TLS protocol version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TlsVersion {
-    /// RFC 5246.
+    /// TLS 1.2 (RFC 5246).
     Tls12,
-    /// RFC 8446.
+    /// TLS 1.3 (RFC 8446).
     Tls13,
 }
 
-/// TLS towards one backend.
+/// TLS settings for connections to a backend.
 #[derive(Clone, Debug, PartialEq)]
 pub struct OriginatePlan {
-    /// What the backend's certificate is checked by.
+    /// How the backend's certificate is verified.
     pub trust: Trust,
-    /// The name that is asked for and checked; `None`: the backend's host.
+    /// The name to send as SNI and to verify. `None` uses the backend's host.
     pub server_name: Option<String>,
-    /// Shown to the backend when it asks.
+    /// The client certificate to present if the backend requests one.
     pub certificate: Option<Arc<Certificate>>,
 }
 
-/// What a backend's certificate is checked by.
+/// How a backend's certificate is verified.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Trust {
-    /// The machine's certificate authorities.
+    /// Trust the CAs in the system trust store.
     System,
-    /// These authorities.
+    /// Trust only these CAs.
     Roots(Arc<Roots>),
-    /// It must be one of these certificates itself, whatever its name and dates.
+    /// Require one of these exact certificates, ignoring names and validity periods.
     Pinned(Arc<Roots>),
-    /// Nothing: any certificate is taken.
+    /// Accept any certificate without verification.
     Anybody,
 }

@@ -1,5 +1,5 @@
-//! A certificate's public key by itself, to check signatures where nothing else in the certificate
-//! matters: not its version, its name nor its dates.
+//! Signature verification with a certificate's bare public key, ignoring the certificate's version,
+//! names and validity period.
 
 use der::asn1::{AnyRef, BitStringRef};
 use der::{Decode as _, Error, Reader as _, SliceReader};
@@ -10,31 +10,31 @@ use rustls::pki_types::{
 
 use super::provider;
 
-/// The tag of a certificate's version.
+/// The DER tag of the certificate's version field.
 const VERSION: u8 = 0xa0;
 
 /// A public key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct PublicKey {
-    /// As the certificate has it, DER.
+    /// The DER-encoded SubjectPublicKeyInfo.
     pub(super) info: SubjectPublicKeyInfoDer<'static>,
-    /// Its algorithm, as [`SignatureVerificationAlgorithm::public_key_alg_id`] has it.
+    /// The algorithm, in the format of [`SignatureVerificationAlgorithm::public_key_alg_id`].
     algorithm: Vec<u8>,
     key: Vec<u8>,
 }
 
 impl PublicKey {
-    /// The key of a certificate, of any version. Nothing else in it is looked at.
+    /// Extracts the key from a certificate of any X.509 version, without validating other fields.
     ///
     /// # Errors
-    /// It is none.
+    /// The certificate is malformed.
     pub(super) fn of(certificate: &CertificateDer<'_>) -> Result<PublicKey, Error> {
         let info = SliceReader::new(Signed::read(certificate)?.content)?.sequence(|fields| {
-            // The version stands first, unless it is the first one.
+            // Skip the serial number, which is preceded by the version except in v1 certificates.
             if fields.tlv_bytes()?.starts_with(&[VERSION]) {
                 fields.tlv_bytes()?;
             }
-            // Behind the serial number: the algorithm, the issuer, the dates, the subject.
+            // Skip the signature algorithm, issuer, validity and subject.
             for _ in 0..4 {
                 fields.tlv_bytes()?;
             }
@@ -55,7 +55,7 @@ impl PublicKey {
         })
     }
 
-    /// Whether its owner has signed `message`, by one of these algorithms.
+    /// Whether `signature` is valid for `message` under this key and one of `algorithms`.
     pub(super) fn has_signed(
         &self,
         message: &[u8],
@@ -68,21 +68,21 @@ impl PublicKey {
         })
     }
 
-    /// Whether its owner has signed this revocation list.
-    pub(super) fn has_signed_list(&self, list: &CertificateRevocationListDer<'_>) -> bool {
+    /// Whether this key signed the CRL.
+    pub(super) fn has_signed_crl(&self, list: &CertificateRevocationListDer<'_>) -> bool {
         let Ok(Signed { content, algorithm, signature }) = Signed::read(list) else { return false };
         let all = provider().signature_verification_algorithms.all.iter().copied();
-        let fitting: Vec<_> =
-            all.filter(|one| one.signature_alg_id().as_ref() == algorithm).collect();
-        self.has_signed(content, signature, &fitting)
+        let matching: Vec<_> =
+            all.filter(|candidate| candidate.signature_alg_id().as_ref() == algorithm).collect();
+        self.has_signed(content, signature, &matching)
     }
 }
 
-/// What certificates and revocation lists are alike: something signed, and its signature.
+/// The outer structure that certificates and CRLs share.
 struct Signed<'a> {
-    /// What is signed, byte for byte.
+    /// The exact bytes that were signed.
     content: &'a [u8],
-    /// As [`SignatureVerificationAlgorithm::signature_alg_id`] has it.
+    /// The algorithm, in the format of [`SignatureVerificationAlgorithm::signature_alg_id`].
     algorithm: &'a [u8],
     signature: &'a [u8],
 }
@@ -107,28 +107,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_read_as_a_whole_reader_reads_it() {
+    fn extracted_key_matches_the_full_x509_parser() {
         for kind in [&rcgen::PKCS_ECDSA_P256_SHA256, &rcgen::PKCS_ED25519] {
             let key = rcgen::KeyPair::generate_for(kind).unwrap();
             let params = rcgen::CertificateParams::new(["a.example".to_owned()]).unwrap();
-            let made = params.self_signed(&key).unwrap();
-            let read = Certificate::from_der(made.der()).unwrap();
+            let issued = params.self_signed(&key).unwrap();
+            let read = Certificate::from_der(issued.der()).unwrap();
             let info = read.tbs_certificate().subject_public_key_info();
-            let own = PublicKey::of(made.der()).unwrap();
-            assert_eq!(own.info.as_ref(), info.to_der().unwrap());
-            assert_eq!(own.key, info.subject_public_key.raw_bytes());
+            let extracted = PublicKey::of(issued.der()).unwrap();
+            assert_eq!(extracted.info.as_ref(), info.to_der().unwrap());
+            assert_eq!(extracted.key, info.subject_public_key.raw_bytes());
         }
     }
 
     proptest! {
-        /// A backend shows what it likes.
+        /// A backend can present arbitrary bytes as its certificate.
         #[test]
-        fn no_bytes_do_harm(changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..4), length in any::<prop::sample::Index>()) {
-            let made = rcgen::generate_simple_self_signed(["a.example".to_owned()]).unwrap();
-            let mut bytes = made.cert.der().to_vec();
-            for (place, byte) in changes {
-                let place = place.index(bytes.len());
-                bytes[place] = byte;
+        fn corrupt_certificates_do_not_panic(changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..4), length in any::<prop::sample::Index>()) {
+            let issued = rcgen::generate_simple_self_signed(["a.example".to_owned()]).unwrap();
+            let mut bytes = issued.cert.der().to_vec();
+            for (index, byte) in changes {
+                let index = index.index(bytes.len());
+                bytes[index] = byte;
             }
             let _ = PublicKey::of(&bytes.clone().into());
             bytes.truncate(length.index(bytes.len()));

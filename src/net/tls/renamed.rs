@@ -1,19 +1,19 @@
-//! Names that this module had in 0.1.0, for programs that were written against it.
+//! Deprecated aliases for the names in version 0.1.0.
 
 use super::{CertInfo, Expiring, ExpiringKind, FileRole, RevocationLists};
 
 /// [`Expiring`].
-#[deprecated(since = "0.2.0", note = "is `Expiring` now")]
+#[deprecated(since = "0.2.0", note = "renamed to `Expiring`")]
 pub type Dated = Expiring;
 /// [`ExpiringKind`].
-#[deprecated(since = "0.2.0", note = "is `ExpiringKind` now")]
+#[deprecated(since = "0.2.0", note = "renamed to `ExpiringKind`")]
 pub type DatedKind = ExpiringKind;
 /// [`CertInfo`].
-#[deprecated(since = "0.2.0", note = "is `CertInfo` now")]
+#[deprecated(since = "0.2.0", note = "renamed to `CertInfo`")]
 pub type Facts = CertInfo;
 /// [`RevocationLists`].
-#[deprecated(since = "0.2.0", note = "is `RevocationLists` now")]
+#[deprecated(since = "0.2.0", note = "renamed to `RevocationLists`")]
 pub type Revoked = RevocationLists;
 /// [`FileRole`].
-#[deprecated(since = "0.2.0", note = "is `FileRole` now")]
+#[deprecated(since = "0.2.0", note = "renamed to `FileRole`")]
 pub type Which = FileRole;

@@ -1,4 +1,4 @@
-//! Authorities, or pinned certificates, as their file holds them.
+//! Loading of CA certificates and pinned certificates.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -9,24 +9,24 @@ use rustls::pki_types::CertificateDer;
 use super::cert_info::CertInfo;
 use super::crl::RevocationLists;
 use super::expiry::{Expiring, ExpiringKind};
-use super::material::{FileRole, MaterialError, all};
+use super::material::{FileRole, MaterialError, read_all};
 
-/// Certificates that are trusted: to sign others, or by themselves.
+/// Trusted certificates, used either as CAs or as pins.
 #[derive(Clone, PartialEq)]
 pub struct Roots {
-    /// Where they were read.
+    /// The file that the certificates were loaded from.
     pub file: PathBuf,
     pub(super) certificates: Vec<CertificateDer<'static>>,
     infos: Vec<CertInfo>,
 }
 
 impl Roots {
-    /// Reads certificates, PEM or a single one in DER.
+    /// Loads certificates from a PEM file, or a single certificate from a DER file.
     ///
     /// # Errors
-    /// The file cannot be read, holds no certificate, or one that is broken.
+    /// The file is unreadable, contains no certificate, or contains a malformed one.
     pub fn read(file: PathBuf) -> Result<Roots, MaterialError> {
-        let certificates = all(FileRole::Ca, &file, "certificate")?;
+        let certificates = read_all(FileRole::Ca, &file, "certificate")?;
         let infos =
             certificates.iter().map(CertInfo::of).collect::<Result<_, _>>().map_err(|error| {
                 let what = format!("a certificate in {} is malformed: {error}", file.display());
@@ -35,26 +35,26 @@ impl Roots {
         Ok(Roots { file, certificates, infos })
     }
 
-    /// The authorities with their dates.
+    /// Returns the validity period of each certificate.
     pub fn dated(&self) -> impl Iterator<Item = Expiring> {
         self.infos.iter().map(|info| info.dated(ExpiringKind::Authority, &self.file))
     }
 
-    /// Names of the authorities that have no list in `crls`.
+    /// Returns the names of the CAs that have no CRL in `crls`.
     pub fn without_list(&self, crls: &RevocationLists) -> Vec<&str> {
         let all = self.certificates.iter().zip(&self.infos);
-        let without = all.filter(|(certificate, _)| !crls.is_of(certificate));
+        let without = all.filter(|(certificate, _)| !crls.has_crl_from(certificate));
         without.map(|(_, info)| info.name()).collect()
     }
 
-    /// The certificates, DER.
+    /// Returns the DER encoding of each certificate.
     pub fn der(&self) -> impl Iterator<Item = &[u8]> {
         self.certificates.iter().map(AsRef::as_ref)
     }
 
     pub(super) fn store(&self) -> RootCertStore {
         let mut store = RootCertStore::empty();
-        // Each was parsed when it was read; one that webpki does not take is trusted for nothing.
+        // All of them were parsed on load. Any that webpki rejects is simply not trusted.
         store.add_parsable_certificates(self.certificates.iter().cloned());
         store
     }

@@ -1,22 +1,21 @@
-//! Routing by server name (SNI) and protocol (ALPN): the routes of a rule, and which of them a
-//! client takes.
+//! Routing by server name (SNI) and application protocol (ALPN).
 
 use crate::base::Endpoint;
 
-/// Backends for clients that ask for a name, speak a protocol, or both.
+/// Selects backends by server name, ALPN protocol, or both.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TlsRoute {
-    /// Lower case; `*.example.com` stands for one label more. `None`: whatever is asked for, and
-    /// also nothing.
+    /// A lowercase server name. In `*.example.com`, the `*` matches exactly one label. `None`
+    /// matches every client, including those that send no SNI.
     pub server_name: Option<String>,
-    /// Protocols (ALPN), one of which must be offered, or agreed on where TLS ends here; empty:
-    /// whatever is offered, and also nothing.
+    /// The client must offer one of these ALPN protocols or, with TLS termination, negotiate one.
+    /// An empty list matches every client, including those without ALPN.
     pub alpn: Vec<Vec<u8>>,
-    /// As configured.
+    /// The route's backends, as configured.
     pub backends: Vec<Endpoint>,
 }
 
-/// How closely a route's name matches; the closest first.
+/// The kind of name match, most specific first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum NameMatch {
     Exact,
@@ -25,29 +24,29 @@ enum NameMatch {
 }
 
 impl TlsRoute {
-    /// Whether a client that asks for `name` may take this route, whatever protocol it speaks.
+    /// Whether the server name matches this route, ignoring ALPN.
     pub fn matches_name(&self, name: Option<&str>) -> bool {
         self.name_match(name).is_some()
     }
 
     fn name_match(&self, name: Option<&str>) -> Option<NameMatch> {
-        let Some(own) = self.server_name.as_deref() else { return Some(NameMatch::Any) };
+        let Some(pattern) = self.server_name.as_deref() else { return Some(NameMatch::Any) };
         let name = name?;
-        if own == name {
+        if pattern == name {
             return Some(NameMatch::Exact);
         }
         let parent = name.find('.').map(|dot| &name[dot..]);
-        (parent.is_some() && own.strip_prefix('*') == parent).then_some(NameMatch::Wildcard)
+        (parent.is_some() && pattern.strip_prefix('*') == parent).then_some(NameMatch::Wildcard)
     }
 
     fn matches_alpn(&self, offered: &[Vec<u8>]) -> bool {
-        self.alpn.is_empty() || self.alpn.iter().any(|own| offered.contains(own))
+        self.alpn.is_empty() || self.alpn.iter().any(|pattern| offered.contains(pattern))
     }
 }
 
-/// The route of a client that asks for `name` and offers these protocols: of those that match both,
-/// the one with the closest name, then one that names a protocol, then the first. `None`: no route,
-/// and so the rule's own backends.
+/// Selects the route for a client's server name and ALPN protocols. Among matching routes, the most
+/// specific name wins, then a route that lists a protocol, then the earliest. `None` means that the
+/// rule's backends apply.
 pub fn route<'a>(
     routes: &'a [TlsRoute],
     name: Option<&str>,
@@ -57,7 +56,7 @@ pub fn route<'a>(
         .iter()
         .filter(|route| route.matches_alpn(offered))
         .filter_map(|route| Some(((route.name_match(name)?, route.alpn.is_empty()), route)))
-        .min_by_key(|(closest, _)| *closest)
+        .min_by_key(|(rank, _)| *rank)
         .map(|(_, route)| route)
 }
 
@@ -65,23 +64,23 @@ pub fn route<'a>(
 mod tests {
     use super::*;
 
-    fn build(written: &[(Option<&str>, &[&str])]) -> Vec<TlsRoute> {
+    fn build(specs: &[(Option<&str>, &[&str])]) -> Vec<TlsRoute> {
         let of = |(i, (name, alpn)): (usize, &(Option<&str>, &[&str]))| TlsRoute {
             server_name: name.map(str::to_owned),
             alpn: alpn.iter().map(|protocol| protocol.as_bytes().to_vec()).collect(),
             backends: vec![format!("b:{}", i + 1).parse().unwrap()],
         };
-        written.iter().enumerate().map(of).collect()
+        specs.iter().enumerate().map(of).collect()
     }
 
-    /// The port of the backend that is found.
-    fn found(routes: &[TlsRoute], name: Option<&str>, offered: &[&str]) -> Option<u16> {
+    /// Returns the backend port of the selected route.
+    fn selected_port(routes: &[TlsRoute], name: Option<&str>, offered: &[&str]) -> Option<u16> {
         let offered: Vec<_> = offered.iter().map(|name| name.as_bytes().to_vec()).collect();
         route(routes, name, &offered).map(|route| route.backends[0].port)
     }
 
     #[test]
-    fn the_closest_name_goes_before_the_protocol_and_that_before_the_order() {
+    fn precedence_is_name_then_alpn_then_order() {
         let routes = build(&[
             (None, &["h2"]),
             (Some("*.example.com"), &[]),
@@ -104,14 +103,14 @@ mod tests {
             (None, &["h2"], Some(1)),
             (None, &[], None),
         ] {
-            assert_eq!(found(&routes, name, offered), want, "{name:?} {offered:?}");
+            assert_eq!(selected_port(&routes, name, offered), want, "{name:?} {offered:?}");
         }
     }
 
     #[test]
-    fn a_name_matches_even_where_its_protocol_does_not() {
+    fn matches_name_ignores_alpn() {
         let routes = build(&[(Some("a.b"), &["h2"]), (Some("*.c.d"), &["h2"])]);
-        assert_eq!(found(&routes, Some("a.b"), &["x"]), None);
+        assert_eq!(selected_port(&routes, Some("a.b"), &["x"]), None);
         let matches = |name| routes.iter().any(|route| route.matches_name(name));
         assert!(matches(Some("a.b")) && matches(Some("x.c.d")));
         assert!(

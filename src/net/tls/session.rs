@@ -1,13 +1,13 @@
-//! A TLS session, over rustls's unbuffered interface.
+//! A TLS session built on the unbuffered rustls API.
 //!
 //! ```text
-//!   socket ── ciphertext ──▶ buffer of the thread ── opened ──▶ plaintext of the caller
-//!   socket ◀─ sealed ─────── buffer of the thread ◀──────────── plaintext of the caller
+//! socket ── ciphertext ──▶ thread-local buffer ── decrypt ──▶ caller's buffer
+//! socket ◀─ ciphertext ─── thread-local buffer ◀─ encrypt ─── caller's buffer
 //! ```
 //!
-//! The thread owns the buffers, as in the relay: a session at rest keeps its keys and nothing else.
-//! What a buffer cannot be rid of at once (half a record that came, sealed bytes that the socket
-//! did not take) is kept aside, which is rare.
+//! As in the relay, the buffers belong to the thread, so an idle session stores only its keys. A
+//! session allocates only for leftovers: an incomplete incoming record, or ciphertext that the
+//! socket did not accept.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -24,42 +24,42 @@ use tokio::net::TcpStream;
 use super::unbuffered::{self, Outgoing, Stage};
 use crate::net::Received;
 
-/// Plaintext that is sealed at once.
-const MOST_SEALED: usize = 64 * 1024;
-/// A record's plaintext at most, and what sealing adds to a record at most.
-const RECORD: usize = 16 * 1024;
+/// Maximum plaintext encrypted per write.
+const MAX_WRITE: usize = 64 * 1024;
+/// Maximum plaintext per record. Encryption adds at most `OVERHEAD` bytes to it.
+const MAX_RECORD_PLAINTEXT: usize = 16 * 1024;
 const OVERHEAD: usize = 64;
-/// A record with everything around it, as RFC 5246 allows it: a reader needs so much room.
-pub(crate) const WHOLE_RECORD: usize = RECORD + 2048 + 5;
-/// Read at once in a handshake.
+/// Maximum size of a record on the wire (RFC 5246). Read buffers must be at least this large.
+pub(crate) const WHOLE_RECORD: usize = MAX_RECORD_PLAINTEXT + 2048 + 5;
+/// Read size during the handshake.
 const HANDSHAKE_READ: usize = 4096;
 
 thread_local! {
-    /// Ciphertext that comes or goes: nothing stays in it between two polls.
+    /// Scratch space for incoming and outgoing ciphertext. It holds no data between polls.
     static CIPHERTEXT: RefCell<Box<[u8]>> = RefCell::new(vec![0; CIPHERTEXT_SIZE].into_boxed_slice());
 }
 
-const CIPHERTEXT_SIZE: usize = MOST_SEALED + (MOST_SEALED / RECORD + 1) * OVERHEAD;
+const CIPHERTEXT_SIZE: usize = MAX_WRITE + (MAX_WRITE / MAX_RECORD_PLAINTEXT + 1) * OVERHEAD;
 
-/// A TLS session of either side.
+/// A client or server TLS session.
 pub struct Session {
     conn: Conn,
-    /// Ciphertext that came and could not be opened yet: the beginning of a record, or of a
-    /// handshake message that spans several.
+    /// Ciphertext that cannot be decrypted yet: the start of a record, or of a handshake message
+    /// that spans several records.
     partial: Vec<u8>,
-    /// Sealed bytes that the socket has not taken.
+    /// Ciphertext that the socket has not accepted yet.
     unsent: Vec<u8>,
-    /// Plaintext that came with the end of the handshake, or that its reader has put back.
-    early: Vec<u8>,
-    /// The peer has sent its close_notify.
+    /// Plaintext that arrived with the end of the handshake, or that the reader put back.
+    unread: Vec<u8>,
+    /// Whether the peer has sent close_notify.
     peer_ended: bool,
-    /// We have sent ours.
+    /// Whether our close_notify has been queued.
     sent_end: bool,
-    /// The error of the next read: its record stood behind the plaintext that the last read
+    /// The error for the next read. It came from a record after the plaintext that the last read
     /// returned.
-    fault: Option<io::Error>,
-    /// The error of a write while reading: the socket reports a reset once, and reading it ends
-    /// afterwards as if in order.
+    read_error: Option<io::Error>,
+    /// A write error that occurred during a read. The socket reports a reset only once, and later
+    /// reads look like a clean EOF.
     reset: Option<io::Error>,
 }
 
@@ -92,15 +92,15 @@ impl Session {
             conn,
             partial: Vec::new(),
             unsent: Vec::new(),
-            early: Vec::new(),
+            unread: Vec::new(),
             peer_ended: false,
             sent_end: false,
-            fault: None,
+            read_error: None,
             reset: None,
         }
     }
 
-    /// What was agreed on in the handshake.
+    /// Returns the negotiated connection state.
     pub fn agreed(&self) -> &CommonState {
         match &self.conn {
             Conn::Server(conn) => conn,
@@ -108,12 +108,12 @@ impl Session {
         }
     }
 
-    /// Whether it goes on from an earlier session, without another full handshake.
+    /// Whether the handshake resumed an earlier session.
     pub fn resumed(&self) -> bool {
         self.agreed().handshake_kind() == Some(HandshakeKind::Resumed)
     }
 
-    /// `TLSv1.3`, as OpenSSL names it.
+    /// Returns the protocol version in OpenSSL notation, such as `TLSv1.3`.
     pub fn version(&self) -> &'static str {
         match self.agreed().protocol_version() {
             Some(rustls::ProtocolVersion::TLSv1_3) => "TLSv1.3",
@@ -121,37 +121,37 @@ impl Session {
         }
     }
 
-    /// The cipher suite's name.
+    /// Returns the name of the cipher suite.
     pub fn cipher(&self) -> Option<String> {
         let suite = self.agreed().negotiated_cipher_suite()?.suite();
         suite.as_str().map(|name| name.replace("TLS13_", "TLS_"))
     }
 
-    /// Whether the peer has sent its close_notify, so that nothing of what it sent was cut off.
+    /// Whether the peer has sent close_notify, which proves that its data was not truncated.
     pub(crate) fn peer_ended(&self) -> bool {
         self.peer_ended
     }
 
-    /// What was read from the peer behind its handshake.
+    /// Reports whether any data after the handshake has been read from the peer.
     pub(crate) fn received(&self) -> Received {
-        let nothing = self.early.is_empty() && self.partial.is_empty();
+        let nothing = self.unread.is_empty() && self.partial.is_empty();
         if nothing { Received::Handshake } else { Received::Request }
     }
 
-    /// Whether nothing that came waits to be read, be it half a record or an end.
+    /// Whether there is no pending input: no plaintext, partial record, close_notify or error.
     pub(crate) fn is_at_rest(&self) -> bool {
-        let nothing_kept = self.early.is_empty() && self.partial.is_empty();
-        nothing_kept && !self.peer_ended && self.fault.is_none() && self.reset.is_none()
+        let no_input = self.unread.is_empty() && self.partial.is_empty();
+        no_input && !self.peer_ended && self.read_error.is_none() && self.reset.is_none()
     }
 
-    /// Whether the socket has all that was sealed.
+    /// Whether all ciphertext has been written to the socket.
     pub(crate) fn has_sent_all(&self) -> bool {
         self.unsent.is_empty()
     }
 
-    /// Has `plain`, which was just read, read again.
+    /// Puts `plain` back so that the next read returns it again.
     pub(crate) fn put_back(&mut self, plain: &[u8]) {
-        self.early.splice(..0, plain.iter().copied());
+        self.unread.splice(..0, plain.iter().copied());
     }
 
     /// Whether [`Session::poll_end`] has nothing left to send.
@@ -159,18 +159,18 @@ impl Session {
         self.sent_end && self.unsent.is_empty()
     }
 
-    /// Goes through the handshake; `first` is what the peer has sent already. Ends when the
-    /// handshake is done and all of ours is sent. Cancel safe as far as it can only be given up.
+    /// Performs the handshake and flushes its output. `buffered` contains any bytes that were
+    /// already read from the peer. If the future is cancelled, the session must be discarded.
     ///
     /// # Errors
-    /// The peer is gone, or a [`rustls::Error`] within an `InvalidData`. The alert that belongs to
-    /// it was sent.
+    /// The connection failed, or rustls reported an error, which is wrapped in `InvalidData`. The
+    /// corresponding alert has been sent.
     pub(crate) async fn handshake(
         &mut self,
         stream: &mut TcpStream,
-        first: Vec<u8>,
+        buffered: Vec<u8>,
     ) -> io::Result<()> {
-        self.partial = first;
+        self.partial = buffered;
         let stage = self.advance_partial(stream)?;
         self.finish_handshake(stream, stage).await
     }
@@ -190,82 +190,82 @@ impl Session {
         }
     }
 
-    /// As [`Session::handshake`], for a server that need not go on with an earlier session of the
-    /// client: `instead` is asked before the client gets to know, and may return a connection that
-    /// takes the place of this one. That must resume no session, and be like it otherwise.
+    /// Like [`Session::handshake`], but lets a server decline resumption. `fallback` is called
+    /// before the client learns that its session is being resumed, and may return a replacement
+    /// connection. The replacement must have the same settings, with resumption disabled.
     ///
     /// # Errors
-    /// As there, and those of `instead`.
+    /// The handshake or `fallback` failed.
     pub(crate) async fn handshake_or(
         &mut self,
         stream: &mut TcpStream,
-        first: Vec<u8>,
-        instead: impl Fn(&CommonState) -> Result<Option<UnbufferedServerConnection>, Error>,
+        buffered: Vec<u8>,
+        fallback: impl Fn(&CommonState) -> Result<Option<UnbufferedServerConnection>, Error>,
     ) -> io::Result<()> {
-        let mut came = first.clone();
-        let mut answered = 0;
-        self.partial = first;
+        let mut transcript = buffered.clone();
+        let mut already_sent = 0;
+        self.partial = buffered;
         let mut stage = self.advance_partial(stream)?;
         while !self.resumed() {
-            answered += self.unsent.len();
+            already_sent += self.unsent.len();
             poll_fn(|cx| self.poll_flush(cx, stream)).await?;
             if stage != Stage::Handshaking {
                 return Ok(());
             }
-            let kept = self.partial.len();
+            let buffered_len = self.partial.len();
             poll_fn(|cx| self.poll_read_handshake(cx, stream)).await?;
-            came.extend_from_slice(&self.partial[kept..]);
+            transcript.extend_from_slice(&self.partial[buffered_len..]);
             stage = self.advance_partial(stream)?;
         }
-        let failed = |error| io::Error::new(io::ErrorKind::InvalidData, error);
-        if let Some(other) = instead(self.agreed()).map_err(failed)? {
-            *self = Session { partial: came, ..Session::from(other) };
+        let invalid_data = |error| io::Error::new(io::ErrorKind::InvalidData, error);
+        if let Some(other) = fallback(self.agreed()).map_err(invalid_data)? {
+            *self = Session { partial: transcript, ..Session::from(other) };
             stage = self.advance_partial(stream)?;
-            // It asks for another key share as the first one did, and the client has heard that.
-            self.unsent.drain(..answered.min(self.unsent.len()));
+            // The replacement repeats any HelloRetryRequest, which the client has already received.
+            self.unsent.drain(..already_sent.min(self.unsent.len()));
         }
         self.finish_handshake(stream, stage).await
     }
 
-    /// Reads more of the handshake.
+    /// Appends more handshake data from the socket to `partial`.
     fn poll_read_handshake(
         &mut self,
         cx: &mut Context<'_>,
         stream: &mut TcpStream,
     ) -> Poll<io::Result<()>> {
-        let have = self.partial.len();
-        self.partial.resize(have + HANDSHAKE_READ, 0);
-        let mut buf = ReadBuf::new(&mut self.partial[have..]);
+        let buffered_len = self.partial.len();
+        self.partial.resize(buffered_len + HANDSHAKE_READ, 0);
+        let mut buf = ReadBuf::new(&mut self.partial[buffered_len..]);
         let read = Pin::new(stream).poll_read(cx, &mut buf);
-        let came = buf.filled().len();
-        self.partial.truncate(have + came);
+        let len = buf.filled().len();
+        self.partial.truncate(buffered_len + len);
         match read {
-            Poll::Ready(Ok(())) if came == 0 => {
+            Poll::Ready(Ok(())) if len == 0 => {
                 Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()))
             }
             read => read,
         }
     }
 
-    /// Hands over what was kept; plaintext that comes out of it is early.
+    /// Processes the buffered ciphertext and stores any resulting plaintext in `unread`.
     fn advance_partial(&mut self, stream: &TcpStream) -> io::Result<Stage> {
         let mut bytes = std::mem::take(&mut self.partial);
-        let mut early = std::mem::take(&mut self.early);
-        let advanced = self.advance(&mut bytes, stream, &mut |plain| early.extend(plain));
-        self.early = early;
+        let mut unread = std::mem::take(&mut self.unread);
+        let advanced = self.advance(&mut bytes, stream, &mut |plain| unread.extend(plain));
+        self.unread = unread;
         let (used, stage) = advanced?;
-        self.keep(&bytes[used..]);
+        self.store_partial(&bytes[used..]);
         Ok(stage)
     }
 
-    /// Keeps what is no whole record. A session at rest holds no room for what may come, and what
-    /// comes behind the peer's end is dropped.
-    fn keep(&mut self, rest: &[u8]) {
+    /// Stores an incomplete record without spare capacity, so that an idle session holds no memory.
+    /// Data after the peer's close_notify is discarded.
+    fn store_partial(&mut self, rest: &[u8]) {
         self.partial = if self.peer_ended { Vec::new() } else { rest.to_vec() };
     }
 
-    /// Opens whole records in `bytes` and does what they ask for; how many bytes are done with.
-    /// After an error its alert is sent, if the socket takes it.
+    /// Processes the complete records in `bytes` and returns the number of bytes consumed. On
+    /// error, sends the alert if the socket accepts it.
     fn advance(
         &mut self,
         bytes: &mut [u8],
@@ -282,59 +282,60 @@ impl Session {
             }
         };
         advanced.map_err(|error| {
-            // When this fails the peer is gone, and needs no alert.
+            // If the write fails, the peer has disconnected and needs no alert.
             let _ = stream.try_write(&std::mem::take(&mut self.unsent));
             io::Error::new(io::ErrorKind::InvalidData, error)
         })
     }
 
-    /// Reads and opens into `buf`, at most about `most` bytes, but a record at least. Zero: the
-    /// peer has ended ([`Session::peer_ended`]), or its connection was cut off.
+    /// Reads and decrypts into `buf`. Reads about `max_len` bytes at most, but always allows one full
+    /// record. Returns 0 at EOF; [`Session::peer_ended`] distinguishes a clean close from
+    /// truncation.
     pub(crate) fn poll_read(
         &mut self,
         cx: &mut Context<'_>,
         stream: &mut TcpStream,
         buf: &mut [u8],
-        most: usize,
+        max_len: usize,
     ) -> Poll<io::Result<usize>> {
-        if !self.early.is_empty() {
-            let n = self.early.len().min(buf.len());
-            buf[..n].copy_from_slice(&self.early[..n]);
-            self.early = self.early.split_off(n);
+        if !self.unread.is_empty() {
+            let n = self.unread.len().min(buf.len());
+            buf[..n].copy_from_slice(&self.unread[..n]);
+            self.unread = self.unread.split_off(n);
             return Poll::Ready(Ok(n));
         }
-        let most = most
+        let max_len = max_len
             .saturating_add(self.partial.len())
             .max(WHOLE_RECORD)
             .min(buf.len())
             .min(CIPHERTEXT_SIZE);
         loop {
-            if let Some(fault) = self.fault.take() {
-                return Poll::Ready(Err(fault));
+            if let Some(read_error) = self.read_error.take() {
+                return Poll::Ready(Err(read_error));
             }
             if self.peer_ended {
                 return Poll::Ready(Ok(0));
             }
-            let have = self.partial.len();
-            if have >= most {
+            let buffered_len = self.partial.len();
+            if buffered_len >= max_len {
                 let error = Error::General("TLS message exceeds the maximum size".to_owned());
                 return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, error)));
             }
-            let plain = CIPHERTEXT.with_borrow_mut(|sealed| {
-                let mut read = ReadBuf::new(&mut sealed[have..most]);
+            let plain = CIPHERTEXT.with_borrow_mut(|ciphertext| {
+                let mut read = ReadBuf::new(&mut ciphertext[buffered_len..max_len]);
                 ready!(Pin::new(&mut *stream).poll_read(cx, &mut read))?;
                 match read.filled().len() {
                     0 => Poll::Ready(Ok(None)),
-                    came => {
-                        Poll::Ready(self.open(&mut sealed[..have + came], stream, buf).map(Some))
-                    }
+                    len => Poll::Ready(
+                        self.decrypt(&mut ciphertext[..buffered_len + len], stream, buf).map(Some),
+                    ),
                 }
             });
             let Some(plain) = ready!(plain)? else {
                 return Poll::Ready(self.reset.take().map_or(Ok(0), Err));
             };
-            // Sends what the records ask for in answer. When the socket is full, the other
-            // direction sends it; when it is broken, what came before is still good.
+            // Send any reply that the records require. If the socket is full, the write direction
+            // sends it later. If the socket has failed, the data already received is still valid.
             if let Poll::Ready(Err(error)) = self.poll_flush(cx, stream)
                 && error.kind() != io::ErrorKind::BrokenPipe
             {
@@ -346,31 +347,31 @@ impl Session {
         }
     }
 
-    /// Opens the records of `sealed`, their plaintext to the front of `opened`, which is no
-    /// shorter; keeps what is no whole record. What was kept from before goes to the front of
-    /// `sealed` first. A bad record takes nothing from those before it.
-    fn open(
+    /// Decrypts the records in `ciphertext` into `plaintext`, which must be at least as long, and stores
+    /// any incomplete record. The caller leaves room for `partial` at the start of `ciphertext`.
+    /// Plaintext that precedes an invalid record is still returned.
+    fn decrypt(
         &mut self,
-        sealed: &mut [u8],
+        ciphertext: &mut [u8],
         stream: &TcpStream,
-        opened: &mut [u8],
+        plaintext: &mut [u8],
     ) -> io::Result<usize> {
-        sealed[..self.partial.len()].copy_from_slice(&self.partial);
+        ciphertext[..self.partial.len()].copy_from_slice(&self.partial);
         let mut plain = 0;
-        let advanced = self.advance(sealed, stream, &mut |piece| {
-            opened[plain..plain + piece.len()].copy_from_slice(piece);
+        let advanced = self.advance(ciphertext, stream, &mut |piece| {
+            plaintext[plain..plain + piece.len()].copy_from_slice(piece);
             plain += piece.len();
         });
         match advanced {
-            Ok((used, _)) => self.keep(&sealed[used..]),
-            Err(fault) if plain == 0 => return Err(fault),
-            Err(fault) => self.fault = Some(fault),
+            Ok((used, _)) => self.store_partial(&ciphertext[used..]),
+            Err(read_error) if plain == 0 => return Err(read_error),
+            Err(read_error) => self.read_error = Some(read_error),
         }
         Ok(plain)
     }
 
-    /// Seals and writes `bytes`; what was sealed counts as taken, what the socket did not take of
-    /// it is kept. Pending while something is kept from before.
+    /// Encrypts and writes `bytes`, and returns the number of bytes encrypted. Ciphertext that the
+    /// socket does not accept is buffered. Returns `Pending` until earlier ciphertext is flushed.
     pub(crate) fn poll_write(
         &mut self,
         cx: &mut Context<'_>,
@@ -378,25 +379,26 @@ impl Session {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_flush(cx, stream))?;
-        let bytes = &bytes[..bytes.len().min(MOST_SEALED)];
-        self.seal_and_send(cx, stream, Outgoing::Bytes(bytes))?;
+        let bytes = &bytes[..bytes.len().min(MAX_WRITE)];
+        self.encrypt_and_send(cx, stream, Outgoing::Bytes(bytes))?;
         Poll::Ready(Ok(bytes.len()))
     }
 
-    /// Seals and sends all of `bytes`. Cancel safe as far as it can only be given up.
+    /// Encrypts and sends all of `bytes`. If the future is cancelled, the session must be
+    /// discarded.
     pub(crate) async fn write_all(
         &mut self,
         stream: &mut TcpStream,
         mut bytes: &[u8],
     ) -> io::Result<()> {
         while !bytes.is_empty() {
-            let taken = poll_fn(|cx| self.poll_write(cx, stream, bytes)).await?;
-            bytes = &bytes[taken..];
+            let written = poll_fn(|cx| self.poll_write(cx, stream, bytes)).await?;
+            bytes = &bytes[written..];
         }
         poll_fn(|cx| self.poll_flush(cx, stream)).await
     }
 
-    /// Sends a close_notify, for nothing more comes from us; ready when that is sent.
+    /// Sends close_notify and flushes it.
     pub(crate) fn poll_end(
         &mut self,
         cx: &mut Context<'_>,
@@ -404,53 +406,53 @@ impl Session {
     ) -> Poll<io::Result<()>> {
         ready!(self.poll_flush(cx, stream))?;
         if !std::mem::replace(&mut self.sent_end, true) {
-            self.seal_and_send(cx, stream, Outgoing::End)?;
+            self.encrypt_and_send(cx, stream, Outgoing::End)?;
         }
         self.poll_flush(cx, stream)
     }
 
-    fn seal_and_send(
+    fn encrypt_and_send(
         &mut self,
         cx: &mut Context<'_>,
         stream: &mut TcpStream,
         outgoing: Outgoing<'_>,
     ) -> io::Result<()> {
-        CIPHERTEXT.with_borrow_mut(|sealed| {
-            // rustls remembers where it stopped in what came: it has to see that again.
+        CIPHERTEXT.with_borrow_mut(|ciphertext| {
+            // rustls keeps offsets into the partial input, so it must be given that input again.
             let (partial, unsent) = (&mut self.partial, &mut self.unsent);
             let length = match &mut self.conn {
                 Conn::Server(conn) => {
-                    unbuffered::seal(&mut **conn, partial, unsent, outgoing, sealed)
+                    unbuffered::encrypt_outgoing(&mut **conn, partial, unsent, outgoing, ciphertext)
                 }
                 Conn::Client(conn) => {
-                    unbuffered::seal(&mut **conn, partial, unsent, outgoing, sealed)
+                    unbuffered::encrypt_outgoing(&mut **conn, partial, unsent, outgoing, ciphertext)
                 }
             }?;
-            self.send(cx, stream, &sealed[..length])
+            self.send(cx, stream, &ciphertext[..length])
         })
     }
 
-    /// Writes what it can of `sealed` and keeps the rest.
+    /// Writes as much of `ciphertext` as possible and buffers the rest.
     fn send(
         &mut self,
         cx: &mut Context<'_>,
         stream: &mut TcpStream,
-        sealed: &[u8],
+        ciphertext: &[u8],
     ) -> io::Result<()> {
-        // A new key goes before what is sealed by it.
+        // A pending key update must precede the records encrypted with the new key.
         if !self.unsent.is_empty() {
-            self.unsent.extend_from_slice(sealed);
+            self.unsent.extend_from_slice(ciphertext);
             return Ok(());
         }
-        let taken = match Pin::new(stream).poll_write(cx, sealed)? {
-            Poll::Ready(taken) => taken,
+        let written = match Pin::new(stream).poll_write(cx, ciphertext)? {
+            Poll::Ready(written) => written,
             Poll::Pending => 0,
         };
-        self.unsent.extend_from_slice(&sealed[taken..]);
+        self.unsent.extend_from_slice(&ciphertext[written..]);
         Ok(())
     }
 
-    /// Sends what is kept; ready when nothing is.
+    /// Writes the buffered ciphertext. Ready when none is left.
     pub(crate) fn poll_flush(
         &mut self,
         cx: &mut Context<'_>,

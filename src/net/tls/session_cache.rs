@@ -1,8 +1,8 @@
-//! Cache of sessions with a backend, which are resumed no longer than its certificate is good.
+//! A backend session cache that stops resuming sessions when the backend's certificate expires.
 //!
-//! A resumed handshake shows no certificate and checks none. Sessions alone would hide an expired
-//! one for as long as there is traffic, until a restart brings it to light on every node at another
-//! time.
+//! A resumed handshake neither presents nor verifies a certificate. Under steady traffic,
+//! resumption would hide an expired certificate until a restart, which would expose it at a
+//! different time on each node.
 
 use std::fmt;
 use std::sync::Arc;
@@ -19,14 +19,14 @@ use rustls::{DigitallySignedStruct, DistinguishedName, Error, NamedGroup, Signat
 use super::cert_info::CertInfo;
 use crate::base::time;
 
-/// `inner`, and a cache of `most` sessions, which are resumed as long as the certificates that
-/// `inner` has verified last are good.
+/// Wraps `inner` and returns it with a cache of `capacity` sessions. Sessions are resumed only until
+/// the most recently verified chain expires.
 pub(super) fn with_session_cache(
     inner: Arc<dyn ServerCertVerifier>,
-    most: usize,
+    capacity: usize,
 ) -> (Arc<dyn ServerCertVerifier>, Resumption) {
     let until_ms = Arc::new(AtomicU64::new(0));
-    let sessions = ClientSessionMemoryCache::new(most);
+    let sessions = ClientSessionMemoryCache::new(capacity);
     let cache = SessionCache { sessions, until_ms: Arc::clone(&until_ms) };
     (Arc::new(ExpiryRecorder { inner, until_ms }), Resumption::store(Arc::new(cache)))
 }
@@ -37,7 +37,7 @@ struct SessionCache {
 }
 
 impl SessionCache {
-    fn are_valid(&self) -> bool {
+    fn chain_is_valid(&self) -> bool {
         time::unix_ms() < self.until_ms.load(Relaxed)
     }
 }
@@ -62,7 +62,7 @@ impl ClientSessionStore for SessionCache {
     }
 
     fn tls12_session(&self, name: &ServerName<'_>) -> Option<Tls12ClientSessionValue> {
-        self.sessions.tls12_session(name).filter(|_| self.are_valid())
+        self.sessions.tls12_session(name).filter(|_| self.chain_is_valid())
     }
 
     fn remove_tls12_session(&self, name: &ServerName<'static>) {
@@ -74,11 +74,11 @@ impl ClientSessionStore for SessionCache {
     }
 
     fn take_tls13_ticket(&self, name: &ServerName<'static>) -> Option<Tls13ClientSessionValue> {
-        self.sessions.take_tls13_ticket(name).filter(|_| self.are_valid())
+        self.sessions.take_tls13_ticket(name).filter(|_| self.chain_is_valid())
     }
 }
 
-/// Records until when the certificates are good that `inner` accepts.
+/// Records the expiry time of each chain that `inner` accepts.
 #[derive(Debug)]
 struct ExpiryRecorder {
     inner: Arc<dyn ServerCertVerifier>,
@@ -95,8 +95,8 @@ impl ServerCertVerifier for ExpiryRecorder {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let verified = self.inner.verify_server_cert(end_entity, intermediates, name, ocsp, now)?;
-        let ends = |certificate| CertInfo::of(certificate).map_or(0, |info| info.not_after_ms);
-        let until = intermediates.iter().map(ends).fold(ends(end_entity), u64::min);
+        let expiry = |certificate| CertInfo::of(certificate).map_or(0, |info| info.not_after_ms);
+        let until = intermediates.iter().map(expiry).fold(expiry(end_entity), u64::min);
         self.until_ms.store(until, Relaxed);
         Ok(verified)
     }

@@ -1,17 +1,17 @@
-//! Why the TLS of a rule or of a backend cannot be set up.
+//! Errors in building a TLS client or server configuration.
 
 use rustls::Error;
 
-/// Why a rule's TLS cannot be set up.
+/// An error in building the TLS configuration of a rule or backend.
 #[derive(Debug, thiserror::Error)]
 pub enum SetupError {
-    /// The authorities or revocation lists for clients.
+    /// The client CAs or CRLs are invalid.
     #[error("`client_ca` or `client_crl` cannot be used: {0}")]
     Clients(String),
-    /// The system has no store of authorities, or an empty one.
+    /// The system trust store is missing or empty.
     #[error("no CA certificates found in the system trust store; specify a CA file with `ca:`")]
     NoSystemRoots,
-    /// Anything else.
+    /// rustls rejected another setting.
     #[error(transparent)]
     Tls(#[from] Error),
 }

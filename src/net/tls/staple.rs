@@ -1,5 +1,5 @@
-//! OCSP responses (RFC 6960) that are shown with a certificate: whether one is about it, and until
-//! when it is good. Its signature is checked by the client.
+//! Parsing of OCSP responses (RFC 6960) for stapling. This module extracts the certificate's status
+//! and the response's validity period. The client verifies the signature.
 
 use der::asn1::{Any, BitString, GeneralizedTime, Null, ObjectIdentifier, OctetString};
 use der::{Choice, Decode as _, Enumerated, Error, ErrorKind, Sequence};
@@ -11,58 +11,59 @@ use crate::base::hex;
 /// `id-pkix-ocsp-basic`.
 const BASIC: &str = "1.3.6.1.5.5.7.48.1.1";
 
-/// The status that a response gives one certificate.
+/// The status of one certificate in an OCSP response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct OcspStatus {
     pub(super) verdict: OcspVerdict,
-    /// From when on it is good, milliseconds since 1970.
+    /// `thisUpdate`, in Unix milliseconds.
     pub(super) from_ms: u64,
-    /// When a newer one is due; `None`: one may be had at any time.
+    /// `nextUpdate`, in Unix milliseconds. `None` means that newer information is always available.
     pub(super) until_ms: Option<u64>,
 }
 
-/// A responder's verdict on a certificate.
+/// The certificate status that the responder reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum OcspVerdict {
     Good,
     Revoked,
-    /// The responder does not know it.
+    /// The responder does not know the certificate.
     Unknown,
 }
 
 impl OcspStatus {
-    /// Whether a client may rely on it at `now_ms`.
+    /// Whether the status is good and the response is valid at `now_ms`.
     pub(super) fn is_good(&self, now_ms: u64) -> bool {
-        let in_time = self.from_ms <= now_ms && self.until_ms.is_none_or(|until| now_ms < until);
-        self.verdict == OcspVerdict::Good && in_time
+        let is_current = self.from_ms <= now_ms && self.until_ms.is_none_or(|until| now_ms < until);
+        self.verdict == OcspVerdict::Good && is_current
     }
 }
 
-/// Why a response cannot be shown.
+/// The reason that a response cannot be stapled.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum StapleFault {
+pub(super) enum OcspError {
     #[error("is not a DER-encoded OCSP response: {0}")]
     Malformed(#[from] Error),
     #[error("is not a successful OCSP response: its status is {0:?}")]
     Unsuccessful(Status),
     #[error("is for a different certificate, with serial number {0}")]
-    Another(String),
+    WrongCertificate(String),
 }
 
-/// The status that `response` gives the certificate with this serial number, hex.
-pub(super) fn status_of(response: &[u8], serial: &str) -> Result<OcspStatus, StapleFault> {
+/// Returns the status of the certificate with the hexadecimal serial number `serial`.
+pub(super) fn status_of(response: &[u8], serial: &str) -> Result<OcspStatus, OcspError> {
     let Response { status, body } = Response::from_der(response)?;
     let Some(body) = body.filter(|body| body.kind.to_string() == BASIC) else {
         return Err(match status {
-            Status::Successful => StapleFault::Malformed(ErrorKind::Failed.into()),
-            status => StapleFault::Unsuccessful(status),
+            Status::Successful => OcspError::Malformed(ErrorKind::Failed.into()),
+            status => OcspError::Unsuccessful(status),
         });
     };
     let basic = Basic::from_der(body.response.as_bytes())?;
-    let number = |single: &Single| hex(single.about.serial.as_bytes());
-    let Some(single) = basic.data.responses.iter().find(|single| number(single) == serial) else {
-        let others: Vec<_> = basic.data.responses.iter().map(number).collect();
-        return Err(StapleFault::Another(others.join(", ")));
+    let serial_of = |single: &Single| hex(single.cert_id.serial.as_bytes());
+    let Some(single) = basic.data.responses.iter().find(|single| serial_of(single) == serial)
+    else {
+        let others: Vec<_> = basic.data.responses.iter().map(serial_of).collect();
+        return Err(OcspError::WrongCertificate(others.join(", ")));
     };
     let millis = |time: &GeneralizedTime| time.to_unix_duration().as_millis() as u64;
     Ok(OcspStatus {
@@ -76,7 +77,7 @@ pub(super) fn status_of(response: &[u8], serial: &str) -> Result<OcspStatus, Sta
     })
 }
 
-/// `OCSPResponseStatus`: whether the responder could answer.
+/// `OCSPResponseStatus`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumerated)]
 #[repr(u8)]
 pub(super) enum Status {
@@ -118,7 +119,7 @@ struct Basic {
 struct Data {
     #[asn1(context_specific = "0", tag_mode = "EXPLICIT", optional = "true")]
     version: Option<u8>,
-    /// By name or by key.
+    /// The responder's name or key hash.
     responder: Any,
     produced_at: GeneralizedTime,
     responses: Vec<Single>,
@@ -129,7 +130,7 @@ struct Data {
 /// `SingleResponse`.
 #[derive(Sequence)]
 struct Single {
-    about: CertId,
+    cert_id: CertId,
     status: CertStatus,
     this_update: GeneralizedTime,
     #[asn1(context_specific = "0", tag_mode = "EXPLICIT", optional = "true")]
@@ -172,7 +173,7 @@ mod tests {
     use crate::net::tls::ocsp::{GOOD, REVOKED, UNKNOWN, response};
 
     #[test]
-    fn a_response_gives_the_status_of_one_certificate_and_until_when() {
+    fn parses_status_and_validity_period() {
         let bytes = response(&[0x0a, 1], GOOD, Some("20300102030405Z"));
         let status = status_of(&bytes, "0a01").unwrap();
         assert_eq!((status.from_ms, status.until_ms), (1_704_067_200_000, Some(1_893_553_445_000)));
@@ -188,17 +189,17 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_answer_about_the_certificate_is_told_apart() {
-        let fault = |bytes: &[u8]| status_of(bytes, "0a01").unwrap_err().to_string();
-        let another = fault(&response(&[0x0b], GOOD, None));
+    fn rejects_malformed_unsuccessful_and_mismatched_responses() {
+        let error = |bytes: &[u8]| status_of(bytes, "0a01").unwrap_err().to_string();
+        let another = error(&response(&[0x0b], GOOD, None));
         assert_eq!(another, "is for a different certificate, with serial number 0b");
-        let later = fault(&[0x30, 3, 0x0a, 1, 3]);
+        let later = error(&[0x30, 3, 0x0a, 1, 3]);
         assert_eq!(later, "is not a successful OCSP response: its status is TryLater");
-        let whole = response(&[0x0a, 1], GOOD, None);
-        for cut in 0..whole.len() {
-            let fault = fault(&whole[..cut]);
-            assert!(fault.starts_with("is not a DER-encoded OCSP response: "), "{cut}: {fault}");
+        let complete = response(&[0x0a, 1], GOOD, None);
+        for cut in 0..complete.len() {
+            let error = error(&complete[..cut]);
+            assert!(error.starts_with("is not a DER-encoded OCSP response: "), "{cut}: {error}");
         }
-        assert!(fault(&[0x30, 3, 0x0a, 1, 0]).starts_with("is not a DER-encoded OCSP response"));
+        assert!(error(&[0x30, 3, 0x0a, 1, 0]).starts_with("is not a DER-encoded OCSP response"));
     }
 }

@@ -1,4 +1,4 @@
-//! TLS termination: the server's side, towards clients.
+//! TLS termination: the server side of client connections.
 
 use std::fmt;
 use std::sync::Arc;
@@ -19,21 +19,21 @@ use super::session::Session;
 use super::setup_error::SetupError;
 use crate::base::{Identity, time};
 
-/// Terminates the TLS of a rule's clients.
+/// Terminates TLS for the clients of one rule.
 pub struct Terminator {
     config: Arc<ServerConfig>,
-    /// The same, but every session begins anew.
-    anew: Arc<ServerConfig>,
+    /// A copy of `config` that never resumes a session.
+    full_handshake_config: Arc<ServerConfig>,
     certificates: Arc<CertificateStore>,
     client_verifier: Option<Arc<ClientVerifier>>,
     min_version: TlsVersion,
 }
 
 impl Terminator {
-    /// As `plan` asks for; sessions are resumed by `tickets`.
+    /// Creates a terminator for `plan` that uses `tickets` for session resumption.
     ///
     /// # Errors
-    /// What rustls refuses in it.
+    /// rustls rejects the settings, the client CAs or the CRLs.
     pub fn new(
         plan: &TerminatePlan,
         tickets: Arc<dyn ProducesTickets>,
@@ -52,13 +52,13 @@ impl Terminator {
         let mut config = builder.with_cert_resolver(Arc::clone(&certificates) as _);
         config.alpn_protocols = plan.alpn.clone();
         config.ticketer = tickets;
-        // No sessions are stored here: one goes on wherever its ticket can be opened.
+        // Resumption is stateless, so it works on any node that can decrypt the ticket.
         config.session_storage = Arc::new(NoServerSessionStorage {});
-        let mut anew = config.clone();
-        anew.ticketer = Arc::new(SealingTicketer(Arc::clone(&config.ticketer)));
+        let mut full_handshake_config = config.clone();
+        full_handshake_config.ticketer = Arc::new(IssueOnlyTicketer(Arc::clone(&config.ticketer)));
         let terminator = Terminator {
             config: Arc::new(config),
-            anew: Arc::new(anew),
+            full_handshake_config: Arc::new(full_handshake_config),
             certificates,
             client_verifier: clients,
             min_version: plan.min_version,
@@ -73,46 +73,50 @@ impl Terminator {
         self.certificates.replace(certificates);
     }
 
-    /// Goes through the handshake with the client behind `stream`, which has sent `first` already,
-    /// and returns the session and the client's identity; `None`: it has shown no certificate. An
-    /// earlier session is resumed only where the certificate that was shown in it is still good: a
-    /// client that has a new one meanwhile shows it in a full handshake. The caller bounds the time.
+    /// Performs the server handshake on `stream`. `buffered` contains any bytes that were already
+    /// read from the client. Returns the session and the client's identity, which is `None` if it
+    /// presented no certificate. The caller must apply a timeout.
+    ///
+    /// A session is resumed only if its client certificate is still valid. Otherwise the client
+    /// gets a full handshake, in which it can present a renewed certificate.
     ///
     /// # Errors
-    /// Why it failed; the client was told by an alert.
+    /// The handshake failed. The client has been sent an alert.
     pub async fn accept(
         &self,
         stream: &mut TcpStream,
-        first: Vec<u8>,
+        buffered: Vec<u8>,
     ) -> Result<(Box<Session>, Option<Identity>), HandshakeFault> {
-        let begin = |config| UnbufferedServerConnection::new(Arc::clone(config));
-        let mut session = Box::new(Session::from(begin(&self.config)?));
+        let new_connection = |config| UnbufferedServerConnection::new(Arc::clone(config));
+        let mut session = Box::new(Session::from(new_connection(&self.config)?));
         if self.client_verifier.is_some() {
-            let instead = |agreed: &CommonState| match self.identity(agreed) {
+            let fallback = |state: &CommonState| match self.reverified_identity(state) {
                 Ok(_) => Ok(None),
-                Err(_) => begin(&self.anew).map(Some),
+                Err(_) => new_connection(&self.full_handshake_config).map(Some),
             };
-            session.handshake_or(stream, first, instead).await?;
+            session.handshake_or(stream, buffered, fallback).await?;
         } else {
-            session.handshake(stream, first).await?;
+            session.handshake(stream, buffered).await?;
         }
         let identity = self.identity_of(session.agreed())?;
         Ok((session, identity))
     }
 
-    /// As [`Terminator::accept`], for code that reads and writes by the runtime's own traits: our
-    /// own backend, to try things. Where clients show certificates no session is resumed: rustls judges a
-    /// certificate only when it is shown, and a client that has a new one must get to show it (RFC 8446,
+    /// Like [`Terminator::accept`], but returns a stream that implements Tokio's I/O traits.
+    ///
+    /// Resumption is disabled if client certificates are requested. rustls verifies a certificate
+    /// only when it is presented, and a client must be able to present a renewed one (RFC 8446,
     /// sections 4.2.11 and 4.6.1).
     ///
     /// # Errors
-    /// As there.
+    /// The handshake failed.
     pub async fn accept_plainly(
         &self,
         stream: TcpStream,
     ) -> Result<(tokio_rustls::server::TlsStream<TcpStream>, Option<Identity>), HandshakeFault>
     {
-        let config = if self.client_verifier.is_some() { &self.anew } else { &self.config };
+        let config =
+            if self.client_verifier.is_some() { &self.full_handshake_config } else { &self.config };
         let acceptor = tokio_rustls::TlsAcceptor::from(Arc::clone(config));
         let stream = acceptor.accept(stream).await?;
         let identity = self.identity_of(stream.get_ref().1)?;
@@ -126,37 +130,44 @@ impl Terminator {
     /// # Errors
     /// The client certificate is not valid under these CAs and CRLs.
     pub(crate) fn verify_established(&self, session: &Session) -> Result<bool, HandshakeFault> {
-        let agreed = session.agreed();
-        let certificate_fits = match (&self.client_verifier, agreed.peer_certificates()) {
-            (Some(clients), Some([certificate, rest @ ..])) => {
+        let state = session.agreed();
+        let client_auth_matches = match (&self.client_verifier, state.peer_certificates()) {
+            (Some(clients), Some([certificate, intermediates @ ..])) => {
                 let now = Duration::from_millis(time::unix_ms());
-                clients.verify_client_cert(certificate, rest, UnixTime::since_unix_epoch(now))?;
+                clients.verify_client_cert(
+                    certificate,
+                    intermediates,
+                    UnixTime::since_unix_epoch(now),
+                )?;
                 true
             }
             (Some(clients), _) => !clients.required,
             (None, chain) => chain.is_none_or(<[_]>::is_empty),
         };
-        let negotiated = agreed.protocol_version();
+        let negotiated = state.protocol_version();
         let mut enabled = versions(self.min_version).iter();
-        Ok(certificate_fits && enabled.any(|enabled| Some(enabled.version) == negotiated))
+        Ok(client_auth_matches && enabled.any(|enabled| Some(enabled.version) == negotiated))
     }
 
-    /// The identity of a session's client, whose certificate is checked again where it was shown in
-    /// an earlier session.
-    fn identity(&self, agreed: &CommonState) -> Result<Option<Identity>, HandshakeFault> {
+    /// Returns the client's identity. For a resumed session, verifies the certificate again first.
+    fn reverified_identity(&self, state: &CommonState) -> Result<Option<Identity>, HandshakeFault> {
         if let Some(clients) = &self.client_verifier
-            && let Some([certificate, rest @ ..]) = agreed.peer_certificates()
-            && agreed.handshake_kind() == Some(HandshakeKind::Resumed)
+            && let Some([certificate, intermediates @ ..]) = state.peer_certificates()
+            && state.handshake_kind() == Some(HandshakeKind::Resumed)
         {
             let now = Duration::from_millis(time::unix_ms());
-            clients.verify_client_cert(certificate, rest, UnixTime::since_unix_epoch(now))?;
+            clients.verify_client_cert(
+                certificate,
+                intermediates,
+                UnixTime::since_unix_epoch(now),
+            )?;
         }
-        self.identity_of(agreed)
+        self.identity_of(state)
     }
 
-    fn identity_of(&self, agreed: &CommonState) -> Result<Option<Identity>, HandshakeFault> {
+    fn identity_of(&self, state: &CommonState) -> Result<Option<Identity>, HandshakeFault> {
         let Some(clients) = &self.client_verifier else { return Ok(None) };
-        let Some([certificate, ..]) = agreed.peer_certificates() else {
+        let Some([certificate, ..]) = state.peer_certificates() else {
             return match clients.required {
                 true => Err(HandshakeFault::NoCertificate),
                 false => Ok(None),
@@ -167,11 +178,11 @@ impl Terminator {
     }
 }
 
-/// Makes tickets and opens none.
+/// Issues tickets but accepts none, which forces a full handshake.
 #[derive(Debug)]
-struct SealingTicketer(Arc<dyn ProducesTickets>);
+struct IssueOnlyTicketer(Arc<dyn ProducesTickets>);
 
-impl ProducesTickets for SealingTicketer {
+impl ProducesTickets for IssueOnlyTicketer {
     fn enabled(&self) -> bool {
         self.0.enabled()
     }
@@ -195,9 +206,9 @@ impl fmt::Debug for Terminator {
     }
 }
 
-fn versions(least: TlsVersion) -> &'static [&'static SupportedProtocolVersion] {
+fn versions(min_version: TlsVersion) -> &'static [&'static SupportedProtocolVersion] {
     static BOTH: &[&SupportedProtocolVersion] = &[&version::TLS13, &version::TLS12];
-    match least {
+    match min_version {
         TlsVersion::Tls12 => BOTH,
         TlsVersion::Tls13 => &BOTH[..1],
     }

@@ -1,14 +1,15 @@
-//! Session tickets: what a server gives its client, sealed, so that it need keep nothing itself.
+//! Stateless TLS session tickets.
 //!
 //! ```text
-//!   | secret's id 16 | nonce 12 | sealed session … | tag 16 |
+//! | secret ID (16) | nonce (12) | encrypted session | tag (16) |
 //! ```
 //!
-//! The secrets come from outside and change while connections come in; all workers see one set.
-//! Each context (what a session may be resumed into) has keys of its own, made from the secrets by
-//! HKDF: with one key for all, a session begun where no certificate is asked for would resume where
-//! one is demanded. AES-256-GCM-SIV, because nonces are random and all nodes draw them: should two
-//! be alike, nothing is lost but that two equal sessions look equal.
+//! The secrets are supplied externally and rotate at run time. All workers share one set. Each
+//! resumption context derives its own keys from them with HKDF. With a single key, a session from a
+//! rule without client authentication could be resumed on a rule that requires it.
+//!
+//! The cipher is AES-256-GCM-SIV because all nodes generate random nonces. A nonce collision
+//! reveals only whether two sessions are identical.
 
 use std::fmt;
 use std::sync::Arc;
@@ -24,48 +25,53 @@ use zeroize::{Zeroize as _, ZeroizeOnDrop};
 use crate::base::hex;
 use crate::net::client_hello::LARGEST_HELLO;
 
-/// How long a ticket is good for; a secret seals for as long, and then opens for as long again.
+/// The lifetime of a ticket. A secret encrypts tickets for this long, and then only decrypts them
+/// for the same time again.
 pub const TICKET_LIFETIME: Duration = Duration::from_secs(6 * 3600);
-/// Most bytes of a ticket, which holds the client's certificates. Its client sends it in a hello, and
-/// that must not become too large for us: who has larger certificates gets none.
-pub const MOST_TICKET: usize = LARGEST_HELLO - HELLO_BESIDE;
-/// What stands in a hello beside the ticket: about 2 KiB, most of it a post-quantum key share.
-const HELLO_BESIDE: usize = 4 << 10;
+/// Maximum ticket size in bytes. A ticket contains the client's certificate chain and must fit into
+/// a ClientHello, so a client with a larger chain gets no ticket.
+pub const MOST_TICKET: usize = LARGEST_HELLO - HELLO_OVERHEAD;
+/// Space reserved for the rest of the ClientHello. It needs about 2 KiB, mostly for a post-quantum
+/// key share.
+const HELLO_OVERHEAD: usize = 4 << 10;
 
-/// Labels of what is derived from a secret; values for different purposes have nothing in common.
-const PURPOSE: &[u8] = b"tidegate ticket 1";
-const NAME: &[u8] = b"tidegate ticket name 1";
-const ID: usize = 16;
-const TAG: usize = 16;
+/// HKDF labels, which keep the values derived for different purposes independent.
+const KEY_LABEL: &[u8] = b"tidegate ticket 1";
+const ID_LABEL: &[u8] = b"tidegate ticket name 1";
+const ID_LEN: usize = 16;
+const TAG_LEN: usize = 16;
 
-/// A secret, random, of which keys are made. Wiped when it is dropped, and never shown.
+/// A random secret from which ticket keys are derived. It is zeroized on drop and never printed.
 #[derive(Clone, PartialEq, Eq)]
 pub struct TicketSecret {
-    /// Its name, derived from the other two: tickets carry it, and it reveals nothing of them.
-    pub id: [u8; ID],
-    /// Which span of the wall clock it seals in, counted in [`TICKET_LIFETIME`]s since 1970.
+    /// The identifier that tickets carry. It is derived from the other fields and does not reveal
+    /// them.
+    pub id: [u8; ID_LEN],
+    /// The period in which it encrypts tickets, in units of [`TICKET_LIFETIME`] since the Unix
+    /// epoch.
     pub epoch: u64,
-    /// The secret itself.
+    /// The key material.
     pub secret: [u8; 32],
 }
 
 impl TicketSecret {
-    /// From 32 random bytes. Equal ones have equal names on all nodes.
+    /// Creates a secret from 32 random bytes. The same inputs give the same ID on every node.
     pub fn new(epoch: u64, secret: [u8; 32]) -> TicketSecret {
-        let mut id = [0; ID];
-        let named =
-            root(&secret).expand(&[NAME, &epoch.to_be_bytes()], Name).map(|okm| okm.fill(&mut id));
-        // Sixteen bytes are far within what HKDF can give.
-        debug_assert!(matches!(named, Ok(Ok(()))));
+        let mut id = [0; ID_LEN];
+        let filled = root(&secret)
+            .expand(&[ID_LABEL, &epoch.to_be_bytes()], IdLength)
+            .map(|okm| okm.fill(&mut id));
+        // 16 bytes is well within the HKDF output limit.
+        debug_assert!(matches!(filled, Ok(Ok(()))));
         TicketSecret { id, epoch, secret }
     }
 }
 
-struct Name;
+struct IdLength;
 
-impl KeyType for Name {
+impl KeyType for IdLength {
     fn len(&self) -> usize {
-        ID
+        ID_LEN
     }
 }
 
@@ -83,55 +89,54 @@ impl Drop for TicketSecret {
 
 impl ZeroizeOnDrop for TicketSecret {}
 
-/// The secrets in use at one moment.
+/// The ticket secrets in use at one time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TicketSet {
-    /// All of them: each opens.
+    /// All secrets that can decrypt tickets.
     pub secrets: Vec<TicketSecret>,
-    /// The id of the one that seals; `None`: tickets are neither made nor taken.
-    pub sealing: Option<[u8; ID]>,
-    /// Since when that one seals here, milliseconds since 1970.
+    /// The ID of the secret that encrypts new tickets. `None` disables tickets.
+    pub sealing: Option<[u8; ID_LEN]>,
+    /// When this node started to encrypt with that secret, in Unix milliseconds.
     pub since_ms: u64,
-    /// Whether other nodes have them, so that a session resumes there as well.
+    /// Whether other nodes have the secrets and can therefore resume the same sessions.
     pub shared: bool,
 }
 
-/// The secrets of a node, for all its rules and workers.
+/// The ticket secrets of a node, shared by all rules and workers.
 #[derive(Debug, Default)]
 pub struct TicketKeys {
     set: ArcSwap<TicketSet>,
 }
 
 impl TicketKeys {
-    /// None yet: no tickets are made until there are.
+    /// Creates an empty set. No tickets are issued until secrets are published.
     pub fn new() -> Arc<TicketKeys> {
         Arc::default()
     }
 
-    /// Replaces the secrets, for all ticketers at once.
+    /// Atomically replaces the secrets for all ticketers.
     pub fn publish(&self, set: TicketSet) {
-        // With an equal set ticketers keep the keys that they have derived.
+        // Skip an unchanged set, so that ticketers keep their derived keys.
         if **self.set.load() != set {
             self.set.store(Arc::new(set));
         }
     }
 
-    /// The secrets as last published.
+    /// Returns the most recently published secrets.
     pub fn current(&self) -> Arc<TicketSet> {
         self.set.load_full()
     }
 
-    /// The ticketer of one context, which makes tickets and opens them: whatever decides whether a
-    /// session may be resumed must be in the context (a rule's name, its authorities for clients,
-    /// its authorization). Tickets of one context are nothing in another. The same context has the
-    /// same keys on all nodes that share secrets.
+    /// Returns a ticketer whose tickets are valid only in `context`. The context must include
+    /// everything that decides whether a session may be resumed: the rule's name, client CAs and
+    /// authorization. Nodes that share secrets derive the same keys for the same context.
     pub fn ticketer(self: &Arc<Self>, context: &[u8]) -> Arc<dyn ProducesTickets> {
         let derived = ArcSwap::from_pointee(DerivedKeys::new(self.current(), context));
         Arc::new(Ticketer { keys: Arc::clone(self), context: context.into(), derived })
     }
 }
 
-/// Tickets of one context.
+/// Encrypts and decrypts the tickets of one context.
 struct Ticketer {
     keys: Arc<TicketKeys>,
     context: Box<[u8]>,
@@ -139,11 +144,11 @@ struct Ticketer {
     derived: ArcSwap<DerivedKeys>,
 }
 
-/// The keys of a set, for a context.
+/// The keys derived from one set of secrets for one context.
 struct DerivedKeys {
     set: Arc<TicketSet>,
-    /// By secret's id.
-    keys: Vec<([u8; ID], LessSafeKey)>,
+    /// Each key with the ID of its secret.
+    keys: Vec<([u8; ID_LEN], LessSafeKey)>,
 }
 
 impl DerivedKeys {
@@ -153,7 +158,7 @@ impl DerivedKeys {
         DerivedKeys { set, keys }
     }
 
-    fn key(&self, id: [u8; ID]) -> Option<&LessSafeKey> {
+    fn key(&self, id: [u8; ID_LEN]) -> Option<&LessSafeKey> {
         self.keys.iter().find(|(of, _)| *of == id).map(|(_, key)| key)
     }
 }
@@ -163,7 +168,7 @@ fn root(secret: &[u8; 32]) -> Prk {
 }
 
 fn derive(secret: &[u8; 32], context: &[u8]) -> LessSafeKey {
-    let info = [PURPOSE, context];
+    let info = [KEY_LABEL, context];
     let root = root(secret);
     let key = root.expand(&info, &AES_256_GCM_SIV).expect("HKDF gives up to 8160 bytes");
     LessSafeKey::new(UnboundKey::from(key))
@@ -176,7 +181,7 @@ impl Ticketer {
         if Arc::ptr_eq(&derived.set, &set) {
             return Arc::clone(&derived);
         }
-        // Two workers may both make them: they are the same.
+        // Two workers may race here, but they derive identical keys.
         let derived = Arc::new(DerivedKeys::new(Arc::clone(&set), &self.context));
         self.derived.store(Arc::clone(&derived));
         derived
@@ -193,7 +198,7 @@ impl ProducesTickets for Ticketer {
     }
 
     fn encrypt(&self, plain: &[u8]) -> Option<Vec<u8>> {
-        if plain.len() > MOST_TICKET - ID - NONCE_LEN - TAG {
+        if plain.len() > MOST_TICKET - ID_LEN - NONCE_LEN - TAG_LEN {
             return None;
         }
         let derived = self.derived();
@@ -201,13 +206,13 @@ impl ProducesTickets for Ticketer {
         let key = derived.key(id)?;
         let mut nonce = [0; NONCE_LEN];
         rand::fill(&mut nonce).ok()?;
-        let mut ticket = Vec::with_capacity(ID + NONCE_LEN + plain.len() + TAG);
+        let mut ticket = Vec::with_capacity(ID_LEN + NONCE_LEN + plain.len() + TAG_LEN);
         ticket.extend_from_slice(&id);
         ticket.extend_from_slice(&nonce);
         ticket.extend_from_slice(plain);
         let nonce = Nonce::assume_unique_for_key(nonce);
-        let sealed = &mut ticket[ID + NONCE_LEN..];
-        let tag = key.seal_in_place_separate_tag(nonce, Aad::from(id), sealed).ok()?;
+        let payload = &mut ticket[ID_LEN + NONCE_LEN..];
+        let tag = key.seal_in_place_separate_tag(nonce, Aad::from(id), payload).ok()?;
         ticket.extend_from_slice(tag.as_ref());
         Some(ticket)
     }
@@ -216,11 +221,11 @@ impl ProducesTickets for Ticketer {
         if ticket.len() > MOST_TICKET {
             return None;
         }
-        let (id, rest) = ticket.split_first_chunk::<ID>()?;
-        let (nonce, sealed) = rest.split_first_chunk::<NONCE_LEN>()?;
+        let (id, rest) = ticket.split_first_chunk::<ID_LEN>()?;
+        let (nonce, payload) = rest.split_first_chunk::<NONCE_LEN>()?;
         let derived = self.derived();
         let key = derived.key(*id)?;
-        let mut plain = sealed.to_vec();
+        let mut plain = payload.to_vec();
         let nonce = Nonce::assume_unique_for_key(*nonce);
         let length = key.open_in_place(nonce, Aad::from(id), &mut plain).ok()?.len();
         plain.truncate(length);

@@ -1,4 +1,4 @@
-//! Driver of rustls's unbuffered state machine, the same for both sides.
+//! Drives the unbuffered rustls state machine for both clients and servers.
 
 use std::io;
 use std::ops::Deref;
@@ -10,7 +10,7 @@ use rustls::unbuffered::{
 };
 use rustls::{CommonState, Error};
 
-/// A connection of either side.
+/// A client or server connection.
 pub(super) trait UnbufferedConnection: Deref<Target = CommonState> {
     type Data;
 
@@ -42,29 +42,29 @@ impl UnbufferedConnection for UnbufferedConnectionCommon<ClientConnectionData> {
     }
 }
 
-/// How far a session has come.
+/// The state in which processing stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// In its handshake, and waiting for the peer.
+    /// The handshake is waiting for data from the peer.
     Handshaking,
-    /// Plaintext may be sent.
+    /// Application data can be sent.
     Open,
-    /// Both sides have ended.
+    /// Both sides have sent close_notify.
     Closed,
 }
 
-/// What is to be encrypted.
+/// The content to encrypt.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Outgoing<'a> {
-    /// Plaintext.
+    /// Application data.
     Bytes(&'a [u8]),
-    /// A close_notify: nothing more comes.
+    /// A close_notify alert.
     End,
 }
 
-/// Decrypts whole records in `bytes` and does what they ask for: `plain` gets the plaintext,
-/// `unsent` what is to be sent, after an error its alert. Returns how many bytes are done with, and
-/// the stage that it stopped at.
+/// Processes the complete records in `bytes`. Passes plaintext to `plain`, and appends output,
+/// including the alert for an error, to `unsent`. Returns the number of bytes consumed and the
+/// resulting stage.
 pub(super) fn advance<M: UnbufferedConnection>(
     conn: &mut M,
     bytes: &mut [u8],
@@ -99,7 +99,7 @@ pub(super) fn advance<M: UnbufferedConnection>(
             Ok(ConnectionState::WriteTraffic(_)) => Some(Stage::Open),
             Ok(ConnectionState::BlockedHandshake) => Some(Stage::Handshaking),
             Ok(ConnectionState::Closed) => Some(Stage::Closed),
-            // Early data is not switched on, and there is no other state.
+            // The only other state is for early data, which is disabled.
             Ok(_) => return Err(Error::General("unexpected TLS connection state".to_owned())),
             Err(error) => {
                 take_alert(conn, unsent);
@@ -113,27 +113,28 @@ pub(super) fn advance<M: UnbufferedConnection>(
     }
 }
 
-/// Encrypts `outgoing` into `sealed`, which has room for it, and returns its length. `partial` is
-/// what came and could not be decrypted yet. Whatever has to be sent before goes to `unsent`.
-pub(super) fn seal<M: UnbufferedConnection>(
+/// Encrypts `outgoing` into `ciphertext`, which must be large enough, and returns the ciphertext
+/// length. `partial` is the input that could not be decrypted yet. Records that must be sent first
+/// are appended to `unsent`.
+pub(super) fn encrypt_outgoing<M: UnbufferedConnection>(
     conn: &mut M,
     partial: &mut [u8],
     unsent: &mut Vec<u8>,
     outgoing: Outgoing<'_>,
-    sealed: &mut [u8],
+    ciphertext: &mut [u8],
 ) -> io::Result<usize> {
-    let failed = |error: Error| io::Error::new(io::ErrorKind::InvalidData, error);
+    let invalid_data = |error: Error| io::Error::new(io::ErrorKind::InvalidData, error);
     let mut length = None;
     loop {
-        match conn.process(partial).state.map_err(failed)? {
+        match conn.process(partial).state.map_err(invalid_data)? {
             ConnectionState::WriteTraffic(mut traffic) if length.is_none() => {
                 let done = match outgoing {
-                    Outgoing::Bytes(bytes) => traffic.encrypt(bytes, sealed),
-                    Outgoing::End => traffic.queue_close_notify(sealed),
+                    Outgoing::Bytes(bytes) => traffic.encrypt(bytes, ciphertext),
+                    Outgoing::End => traffic.queue_close_notify(ciphertext),
                 };
                 length = Some(done.map_err(io::Error::other)?);
             }
-            ConnectionState::EncodeTlsData(data) => encode(data, unsent).map_err(failed)?,
+            ConnectionState::EncodeTlsData(data) => encode(data, unsent).map_err(invalid_data)?,
             ConnectionState::TransmitTlsData(data) => data.done(),
             ConnectionState::PeerClosed => {}
             _ => return length.ok_or_else(|| io::ErrorKind::BrokenPipe.into()),
@@ -143,7 +144,7 @@ pub(super) fn seal<M: UnbufferedConnection>(
 
 fn encode<D>(mut data: EncodeTlsData<'_, D>, unsent: &mut Vec<u8>) -> Result<(), Error> {
     let at = unsent.len();
-    // Called without room first: the error gives the size that it needs.
+    // Encoding into an empty buffer returns the required size.
     if let Err(EncodeError::InsufficientSize(size)) = data.encode(&mut []) {
         unsent.resize(at + size.required_size, 0);
         data.encode(&mut unsent[at..])
@@ -152,8 +153,8 @@ fn encode<D>(mut data: EncodeTlsData<'_, D>, unsent: &mut Vec<u8>) -> Result<(),
     Ok(())
 }
 
-/// Takes the alert that rustls has for an error. Nothing else is processed any more: rustls would
-/// go on reading where it stopped, in a buffer that is no longer there.
+/// Appends the alert for an error to `unsent`. It must not process further input, because rustls
+/// would resume at an offset into a buffer that no longer exists.
 fn take_alert<M: UnbufferedConnection>(conn: &mut M, unsent: &mut Vec<u8>) {
     while conn.wants_write() {
         match conn.process(&mut []).state {

@@ -1,5 +1,5 @@
-//! Bans: checked for every new connection before anything else, so a look-up must cost next to
-//! nothing when there are none, and little when there are sixty thousand.
+//! Client bans. They are checked first for every new connection, so a lookup must be almost free
+//! with no bans and cheap with 60,000.
 
 use std::net::IpAddr;
 
@@ -7,17 +7,17 @@ use ipnet::IpNet;
 
 use super::networks::Networks;
 
-/// The bans in effect at one moment. Published whole; a look-up takes no lock and allocates
-/// nothing.
+/// An immutable snapshot of the active bans. Lookups do not lock or allocate.
 #[derive(Clone, Debug, Default)]
 pub struct Bans {
     all: Networks<()>,
-    /// Those that end live connections as well.
+    /// The bans that also close existing connections.
     cutting: Networks<()>,
 }
 
 impl Bans {
-    /// Of these networks; with each, whether it ends live connections as well.
+    /// Builds the snapshot. Each network has a flag that says whether its ban closes existing
+    /// connections.
     pub fn new(bans: impl IntoIterator<Item = (IpNet, bool)> + Clone) -> Self {
         let cutting = bans.clone().into_iter().filter(|(_, cut)| *cut);
         Bans {
@@ -26,12 +26,12 @@ impl Bans {
         }
     }
 
-    /// Whether `client` may not connect.
+    /// Whether `client` is banned.
     pub fn refuses(&self, client: IpAddr) -> bool {
         self.all.find(client).is_some()
     }
 
-    /// Whether live connections of `client` are to end.
+    /// Whether the existing connections of `client` must be closed.
     pub fn cuts(&self, client: IpAddr) -> bool {
         self.cutting.find(client).is_some()
     }
@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn no_client_is_refused_until_one_is_banned() {
+    fn only_banned_clients_are_rejected() {
         assert!(!Bans::default().refuses(ip("10.0.0.1")));
         let bans = bans(&[("203.0.113.7/32", false), ("2001:db8::/32", false)]);
         assert!(bans.refuses(ip("203.0.113.7")) && bans.refuses(ip("::ffff:203.0.113.7")));
@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wide_ban_that_cuts_is_not_softened_by_a_narrow_one_that_does_not() {
+    fn narrow_ban_does_not_override_a_wider_ban_that_closes_connections() {
         let bans = bans(&[("10.0.0.0/8", true), ("10.0.0.1/32", false), ("9.9.9.9/32", false)]);
         assert!(bans.cuts(ip("10.0.0.1")) && bans.refuses(ip("10.0.0.1")));
         assert!(!bans.cuts(ip("9.9.9.9")) && bans.refuses(ip("9.9.9.9")));

@@ -1,22 +1,22 @@
-//! Networks with a value each; an address finds the value of the most specific network around it.
+//! A map from IP networks to values, with longest-prefix matching.
 
 use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-/// One sorted row of networks per prefix length that occurs, the longest prefix first: a look-up
-/// is one binary search per length.
+/// One sorted table per prefix length in use, longest first. A lookup takes one binary search per
+/// table.
 #[derive(Clone, Debug)]
 pub(in crate::traffic) struct Networks<T> {
-    v4: Vec<SameLength<T>>,
-    v6: Vec<SameLength<T>>,
+    v4: Vec<PrefixTable<T>>,
+    v6: Vec<PrefixTable<T>>,
 }
 
 #[derive(Clone, Debug)]
-struct SameLength<T> {
-    /// The host part of an address, in its lowest bits.
+struct PrefixTable<T> {
+    /// The number of address bits after the prefix.
     host_bits: u32,
-    /// Network bits (shifted down) and value, sorted.
+    /// Prefixes, shifted right by `host_bits`, with their values. Sorted by prefix.
     networks: Vec<(u128, T)>,
 }
 
@@ -27,53 +27,53 @@ impl<T> Default for Networks<T> {
 }
 
 impl<T: Copy> Networks<T> {
-    /// Of equal networks the first one's value counts.
+    /// Builds the map. If a network occurs twice, its first value is used.
     pub(in crate::traffic) fn new(networks: impl IntoIterator<Item = (IpNet, T)>) -> Self {
-        let mut made = Networks::default();
+        let mut map = Networks::default();
         for (network, value) in networks {
-            let (rows, bits, host_bits) = match canonical(network) {
+            let (tables, bits, host_bits) = match canonical(network) {
                 IpNet::V4(net) => {
-                    (&mut made.v4, u128::from(net.addr().to_bits()), 32 - net.prefix_len())
+                    (&mut map.v4, u128::from(net.addr().to_bits()), 32 - net.prefix_len())
                 }
-                IpNet::V6(net) => (&mut made.v6, net.addr().to_bits(), 128 - net.prefix_len()),
+                IpNet::V6(net) => (&mut map.v6, net.addr().to_bits(), 128 - net.prefix_len()),
             };
             let host_bits = u32::from(host_bits);
-            let row = match rows.binary_search_by_key(&host_bits, |row| row.host_bits) {
-                Ok(at) => &mut rows[at].networks,
+            let table = match tables.binary_search_by_key(&host_bits, |table| table.host_bits) {
+                Ok(at) => &mut tables[at].networks,
                 Err(at) => {
-                    rows.insert(at, SameLength { host_bits, networks: Vec::new() });
-                    &mut rows[at].networks
+                    tables.insert(at, PrefixTable { host_bits, networks: Vec::new() });
+                    &mut tables[at].networks
                 }
             };
-            row.push((above(bits, host_bits), value));
+            table.push((prefix_bits(bits, host_bits), value));
         }
-        for row in made.v4.iter_mut().chain(&mut made.v6) {
-            // Stable, so that of equal networks the first stays.
-            row.networks.sort_by_key(|(bits, _)| *bits);
-            row.networks.dedup_by_key(|(bits, _)| *bits);
+        for table in map.v4.iter_mut().chain(&mut map.v6) {
+            // The sort is stable, so deduplication keeps the first value.
+            table.networks.sort_by_key(|(bits, _)| *bits);
+            table.networks.dedup_by_key(|(bits, _)| *bits);
         }
-        made
+        map
     }
 
-    /// The value of the most specific network around `ip`.
+    /// Returns the value of the most specific network that contains `ip`.
     pub(in crate::traffic) fn find(&self, ip: IpAddr) -> Option<T> {
-        let (rows, bits) = match ip.to_canonical() {
+        let (tables, bits) = match ip.to_canonical() {
             IpAddr::V4(ip) => (&self.v4, u128::from(ip.to_bits())),
             IpAddr::V6(ip) => (&self.v6, ip.to_bits()),
         };
-        rows.iter().find_map(|row| {
-            let bits = above(bits, row.host_bits);
-            let at = row.networks.binary_search_by_key(&bits, |(bits, _)| *bits).ok()?;
-            Some(row.networks[at].1)
+        tables.iter().find_map(|table| {
+            let bits = prefix_bits(bits, table.host_bits);
+            let at = table.networks.binary_search_by_key(&bits, |(bits, _)| *bits).ok()?;
+            Some(table.networks[at].1)
         })
     }
 }
 
-fn above(bits: u128, host_bits: u32) -> u128 {
+fn prefix_bits(bits: u128, host_bits: u32) -> u128 {
     bits.checked_shr(host_bits).unwrap_or(0)
 }
 
-/// A network of IPv4-mapped addresses is the IPv4 network.
+/// Converts an IPv4-mapped IPv6 network to IPv4.
 fn canonical(network: IpNet) -> IpNet {
     if let IpNet::V6(net) = network
         && let Some(ip) = net.addr().to_ipv4_mapped()
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn the_families_do_not_mix_but_mapped_addresses_are_ipv4() {
+    fn families_are_separate_except_for_mapped_addresses() {
         assert_eq!(find(&[("0.0.0.0/0", 1)], "2001:db8::1"), None);
         assert_eq!(find(&[("::/0", 1)], "10.0.0.1"), None);
         assert_eq!(find(&[("10.0.0.0/8", 1)], "::ffff:10.0.0.1"), Some(1));
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn host_bits_in_a_network_are_ignored_and_the_first_of_equals_counts() {
+    fn host_bits_are_ignored_and_the_first_duplicate_wins() {
         assert_eq!(find(&[("10.1.2.3/8", 1), ("10.0.0.0/8", 2)], "10.9.9.9"), Some(1));
         assert_eq!(find(&[("2001:db8::5/32", 1)], "2001:db8:9::"), Some(1));
     }

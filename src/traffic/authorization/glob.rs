@@ -1,35 +1,35 @@
-//! Names by pattern: `*` stands for any characters, or for none.
+//! Glob patterns in which `*` matches zero or more characters.
 
-/// A compiled pattern. Matching takes time in proportion to the pattern and the text together,
-/// however many stars there are: names are chosen by others.
+/// A compiled pattern. Matching takes linear time regardless of the number of wildcards, because
+/// clients choose the names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::traffic) struct Glob {
-    /// Before the first star; the whole when there is none.
-    first: String,
-    /// Between stars, and then what is behind the last; `None` without a star.
+    /// The text before the first `*`, or the entire pattern if there is none.
+    prefix: String,
+    /// The segments between wildcards, and the text after the last one. `None` if there is no `*`.
     rest: Option<(Vec<String>, String)>,
 }
 
 impl Glob {
     pub(in crate::traffic) fn new(pattern: &str) -> Self {
-        let Some((first, rest)) = pattern.split_once('*') else {
-            return Glob { first: pattern.to_owned(), rest: None };
+        let Some((prefix, rest)) = pattern.split_once('*') else {
+            return Glob { prefix: pattern.to_owned(), rest: None };
         };
-        let (between, last) = rest.rsplit_once('*').unwrap_or(("", rest));
-        let between = between.split('*').filter(|part| !part.is_empty()).map(str::to_owned);
-        Glob { first: first.to_owned(), rest: Some((between.collect(), last.to_owned())) }
+        let (segments, suffix) = rest.rsplit_once('*').unwrap_or(("", rest));
+        let segments = segments.split('*').filter(|part| !part.is_empty()).map(str::to_owned);
+        Glob { prefix: prefix.to_owned(), rest: Some((segments.collect(), suffix.to_owned())) }
     }
 
-    /// Case counts, as it does in a certificate's common name.
+    /// Matching is case-sensitive, like a certificate's common name.
     pub(in crate::traffic) fn matches(&self, text: &str) -> bool {
-        let Some((between, last)) = &self.rest else { return text == self.first };
-        // Both ends are taken off first, so that no character serves twice.
-        let Some(middle) = text.strip_prefix(&self.first) else { return false };
-        let Some(mut middle) = middle.strip_suffix(last.as_str()) else { return false };
-        // The earliest place is as good as any: it leaves the most for those behind.
-        between.iter().all(|part| match middle.split_once(part.as_str()) {
-            Some((_, behind)) => {
-                middle = behind;
+        let Some((segments, suffix)) = &self.rest else { return text == self.prefix };
+        // Strip the prefix and suffix first, so that they cannot overlap.
+        let Some(middle) = text.strip_prefix(&self.prefix) else { return false };
+        let Some(mut middle) = middle.strip_suffix(suffix.as_str()) else { return false };
+        // The leftmost match is always safe, because it leaves the most text for later segments.
+        segments.iter().all(|part| match middle.split_once(part.as_str()) {
+            Some((_, remainder)) => {
+                middle = remainder;
                 true
             }
             None => false,
@@ -43,18 +43,20 @@ mod tests {
 
     use super::*;
 
-    /// The definition, in exponential time.
-    fn defined(pattern: &[u8], text: &[u8]) -> bool {
+    /// A reference implementation that takes exponential time.
+    fn reference_matches(pattern: &[u8], text: &[u8]) -> bool {
         match (pattern, text) {
             ([], []) => true,
-            ([b'*', rest @ ..], _) => (0..=text.len()).any(|skip| defined(rest, &text[skip..])),
-            ([one, rest @ ..], [other, more @ ..]) => one == other && defined(rest, more),
+            ([b'*', rest @ ..], _) => {
+                (0..=text.len()).any(|skip| reference_matches(rest, &text[skip..]))
+            }
+            ([one, rest @ ..], [other, more @ ..]) => one == other && reference_matches(rest, more),
             _ => false,
         }
     }
 
     #[test]
-    fn a_star_stands_for_anything_and_nothing() {
+    fn star_matches_zero_or_more_characters() {
         for (pattern, text) in [
             ("*", ""),
             ("*", "spiffe://a/b.c"),
@@ -70,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_else_stands_for_itself() {
+    fn other_characters_match_literally() {
         for (pattern, text) in
             [("a", "A"), ("a", "ab"), ("a.b", "axb"), ("ab*ba", "aba"), ("a*b*a", "aa"), ("", "a")]
         {
@@ -79,17 +81,17 @@ mod tests {
     }
 
     #[test]
-    fn many_stars_cost_no_more_than_few() {
-        // A star that is tried at every place would be at it for ages.
+    fn many_wildcards_take_linear_time() {
+        // A backtracking matcher would never finish this.
         let pattern = "*a".repeat(50_000) + "*b*";
         assert!(!Glob::new(&pattern).matches(&"a".repeat(200_000)));
     }
 
     proptest! {
         #[test]
-        fn it_matches_by_its_definition(pattern in "[ab*]{0,8}", text in "[ab]{0,10}") {
+        fn agrees_with_the_reference_implementation(pattern in "[ab*]{0,8}", text in "[ab]{0,10}") {
             let matches = Glob::new(&pattern).matches(&text);
-            prop_assert_eq!(matches, defined(pattern.as_bytes(), text.as_bytes()));
+            prop_assert_eq!(matches, reference_matches(pattern.as_bytes(), text.as_bytes()));
         }
     }
 }

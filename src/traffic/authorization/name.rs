@@ -1,24 +1,23 @@
-//! The check of names in rules. A client is known by its common name, and by the DNS names and URIs
-//! of its certificate, each as it stands there. A rule that writes them as another tool does would
-//! match no client, and one that it denies would be served.
+//! Validation of identities in authorization rules. A client is identified by the exact common
+//! name, DNS names and URIs in its certificate. A name in another tool's notation would match no
+//! client, so a deny rule would silently have no effect.
 
-/// Why a text names no client; the message says what is wrong, [`NameFault::remedy`] how to mend
-/// it.
+/// An invalid identity. `Display` describes the problem, and [`NameFault::remedy`] gives a hint.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NameFault {
-    /// Spaces, quotes or what cannot be seen are around it, or it is nothing else.
+    /// The name is empty, or is surrounded by whitespace, invisible characters or quotes.
     #[error("{0:?} is not a valid name: it is empty or surrounded by whitespace or quotes")]
     Wrapped(String),
-    /// A subject or an alternative name with its kind, as tools print them.
+    /// The name includes a field label such as `CN=` or `DNS:`, as printed by certificate tools.
     #[error("{0:?} is not a valid name: it includes a field label such as `CN=` or `DNS:`")]
     Printed(String),
-    /// A regular expression, or a variable.
+    /// The name contains regular expression or template syntax.
     #[error("{0:?} is not a valid name: `{1}` is regex or template syntax, which is not supported")]
     Sign(String, &'static str),
 }
 
 impl NameFault {
-    /// What to write instead, in the imperative.
+    /// Returns a hint on how to fix the name.
     pub fn remedy(&self) -> &'static str {
         match self {
             NameFault::Wrapped(_) => "write the name without surrounding whitespace or quotes",
@@ -30,62 +29,65 @@ impl NameFault {
     }
 }
 
-/// Checks a name as a rule has it, `*` for any characters included.
+/// Validates an identity pattern, in which `*` matches any characters.
 ///
 /// # Errors
-/// No client is called so.
+/// The pattern cannot match any real client.
 pub fn check_name(text: &str) -> Result<(), NameFault> {
     if is_wrapped(text) {
         return Err(NameFault::Wrapped(text.to_owned()));
     }
-    if is_printed(text) {
+    if has_field_label(text) {
         return Err(NameFault::Printed(text.to_owned()));
     }
-    sign(text).map_or(Ok(()), |sign| Err(NameFault::Sign(text.to_owned(), sign)))
+    pattern_syntax(text).map_or(Ok(()), |token| Err(NameFault::Sign(text.to_owned(), token)))
 }
 
-/// Signs without width come along when a name is copied from a page. A quote at one end is part of
-/// a nickname.
+/// Zero-width characters are often copied from web pages. A quote at only one end is allowed,
+/// because it can be part of a nickname.
 fn is_wrapped(text: &str) -> bool {
-    let unseen =
+    let is_invisible =
         |c: char| c.is_whitespace() || c.is_control() || "\u{200b}\u{2060}\u{feff}".contains(c);
     let quoted = |quote| text.len() > 1 && text.starts_with(quote) && text.ends_with(quote);
-    text.is_empty() || text.trim_matches(unseen) != text || ['"', '\'', '`'].into_iter().any(quoted)
+    text.is_empty()
+        || text.trim_matches(is_invisible) != text
+        || ['"', '\'', '`'].into_iter().any(quoted)
 }
 
-/// `DNS:a.test`, `/O=Acme/CN=client.a`, `O = Acme, CN = client.a`. A common name may itself hold
-/// `=`, commas and slashes: only parts that a subject is made of count (RFC 4514, 3).
-fn is_printed(text: &str) -> bool {
-    const KINDS: [&str; 6] = ["DNS", "URI", "IP", "IP Address", "email", "CN"];
-    const PARTS: [&str; 9] =
+/// Detects `DNS:a.test`, `/O=Acme/CN=client.a` and `O = Acme, CN = client.a`. A common name may
+/// itself contain `=`, commas and slashes, so only known attribute types count (RFC 4514, section
+/// 3).
+fn has_field_label(text: &str) -> bool {
+    const SAN_LABELS: [&str; 6] = ["DNS", "URI", "IP", "IP Address", "email", "CN"];
+    const DN_ATTRIBUTES: [&str; 9] =
         ["C", "ST", "L", "O", "OU", "DC", "STREET", "emailAddress", "serialNumber"];
     let subject = text.trim_start_matches("subject=").trim_start_matches(['/', '*', ' ']);
     let parts = || {
         let parts = subject.split([',', '/', '+']);
         parts.map(|part| part.split_once('=').map_or("", |(kind, _)| kind.trim()))
     };
-    text.split_once(':').is_some_and(|(kind, _)| KINDS.contains(&kind))
+    text.split_once(':').is_some_and(|(kind, _)| SAN_LABELS.contains(&kind))
         || !text.contains("://")
             && (parts().any(|kind| kind.eq_ignore_ascii_case("CN"))
-                || parts().all(|kind| PARTS.contains(&kind)))
+                || parts().all(|kind| DN_ATTRIBUTES.contains(&kind)))
 }
 
-/// What only a regular expression or a template has.
-fn sign(text: &str) -> Option<&'static str> {
-    const FIRST: [&str; 2] = ["^", ".*"];
+/// Returns a token that occurs only in regular expressions or templates.
+fn pattern_syntax(text: &str) -> Option<&'static str> {
+    const PREFIXES: [&str; 2] = ["^", ".*"];
     const ANYWHERE: [&str; 4] = ["\\.", ".+", "-.*", "/.*"];
     const VARIABLES: [&str; 3] = ["${", "{{", "$("];
-    let variable = VARIABLES.into_iter().find(|sign| text.contains(sign));
+    let variable = VARIABLES.into_iter().find(|token| text.contains(token));
     if variable.is_some() || text.contains(' ') {
         return variable;
     }
-    let first = FIRST.into_iter().find(|sign| text.starts_with(sign));
-    first.or_else(|| ANYWHERE.into_iter().find(|sign| text.contains(sign)))
+    let first = PREFIXES.into_iter().find(|token| text.starts_with(token));
+    first.or_else(|| ANYWHERE.into_iter().find(|token| text.contains(token)))
 }
 
-/// What stands for something else elsewhere and may be part of a name (`HOST$`, `CORP\ann`,
-/// `node[1]`, `Who is it?`, the query of a URI): each counts only where it is hardly one. To be
-/// warned of.
+/// Returns a token that is probably unsupported pattern syntax, so that the caller can warn. Such
+/// characters also occur in real names (`HOST$`, `CORP\ann`, `node[1]`, `Who is it?`, a URI query),
+/// so each is reported only in a context where a real name is unlikely.
 pub fn doubtful_sign(text: &str) -> Option<&'static str> {
     if text.contains(' ') {
         return None;
@@ -93,7 +95,7 @@ pub fn doubtful_sign(text: &str) -> Option<&'static str> {
     let between = |open, close| Some(text.split_once(open)?.1.split_once(close)?.0);
     // The host of a URI may be `[::1]`; a SPIFFE ID has neither that nor a query.
     let uri = text.contains("://") && !text.starts_with("spiffe:");
-    let first = ["~", "!", "/"].into_iter().find(|sign| text.starts_with(sign));
+    let first = ["~", "!", "/"].into_iter().find(|token| text.starts_with(token));
     first
         .or_else(|| text.contains('|').then_some("|"))
         .or_else(|| (!uri && text.contains('?')).then_some("?"))
@@ -106,36 +108,36 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn check(texts: &[&str], is: fn(&NameFault) -> bool) {
+    fn assert_rejected(texts: &[&str], is_expected: fn(&NameFault) -> bool) {
         for text in texts {
-            let fault = check_name(text).expect_err(text);
-            assert!(is(&fault), "{text}: {fault}");
-            assert!(!fault.remedy().is_empty());
+            let error = check_name(text).expect_err(text);
+            assert!(is_expected(&error), "{text}: {error}");
+            assert!(!error.remedy().is_empty());
         }
     }
 
     #[test]
-    fn what_is_around_a_name_is_reported() {
-        check(
+    fn surrounding_whitespace_and_quotes_are_rejected() {
+        assert_rejected(
             &["", " ", " client.a", "client.a ", "client.a\n", "\u{a0}a", "'a'", "\u{feff}a"],
-            |fault| matches!(fault, NameFault::Wrapped(_)),
+            |error| matches!(error, NameFault::Wrapped(_)),
         );
     }
 
     #[test]
-    fn what_tools_print_of_a_certificate_is_reported() {
+    fn field_labels_are_rejected() {
         let subjects = "CN=client.a|cn=client.*|CN = client.a|*CN=client.a*|/C=DE/O=Acme/CN=client.a|\
                         O = Acme, CN = client.a|subject=CN = client.a|uid=ann+cn=Ann,ou=people|OU=ops|\
                         O=Acme,OU=ops|DNS:client.a|URI:spiffe://prod/web|IP Address:10.0.0.1";
         let subjects: Vec<_> = subjects.split('|').collect();
-        check(&subjects, |fault| matches!(fault, NameFault::Printed(_)));
+        assert_rejected(&subjects, |error| matches!(error, NameFault::Printed(_)));
     }
 
     #[test]
-    fn another_kind_of_wildcard_is_reported() {
-        let signs = "^client .* .*.internal client-.* client.+ client\\.a ${CLIENT} {{client}} spiffe://prod/.*";
-        let signs: Vec<_> = signs.split(' ').chain(["{{ client }}"]).collect();
-        check(&signs, |fault| matches!(fault, NameFault::Sign(..)));
+    fn unsupported_pattern_syntax_is_reported() {
+        let patterns = "^client .* .*.internal client-.* client.+ client\\.a ${CLIENT} {{client}} spiffe://prod/.*";
+        let patterns: Vec<_> = patterns.split(' ').chain(["{{ client }}"]).collect();
+        assert_rejected(&patterns, |error| matches!(error, NameFault::Sign(..)));
         let doubtful = "client.? client.[ab] client.{a,b} ~client !client.a /client/ client.a|client.b \
                         spiffe://prod/web-?";
         for text in doubtful.split(' ') {
@@ -144,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_certificate_may_hold_is_a_name() {
+    fn realistic_names_are_accepted() {
         for text in [
             "client.a",
             "*",

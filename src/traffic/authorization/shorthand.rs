@@ -3,41 +3,41 @@
 use super::{AuthorizationRule, Permission, check_name};
 use crate::base::{Endpoint, EndpointError};
 
-/// Why a text is no rule; the message says what is wrong, [`ShorthandError::remedy`] how to mend
-/// it.
+/// An invalid short-form rule. `Display` describes the problem, and [`ShorthandError::remedy`]
+/// gives a hint.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ShorthandError {
-    /// No action in it.
+    /// The rule contains no action.
     #[error("`{0}` contains neither `-allow-` nor `-deny-`")]
     NoAction(String),
-    /// Nothing before the action, or what no client is called.
+    /// The identity before the action is missing or invalid.
     #[error("`{0}` has no valid identity before its action")]
     NoIdentity(String),
-    /// No backend behind the action.
+    /// The backend after the action is missing or invalid.
     #[error("`{text}` has no valid backend after its action: {why}")]
     NoBackend {
-        /// The rule.
+        /// The text of the rule.
         text: String,
-        /// What is wrong with the backend.
+        /// The error from parsing the backend.
         why: EndpointError,
     },
-    /// A backend that cannot be connected to.
+    /// The backend has port 0.
     #[error("`{0}` names a backend with port 0")]
     NoPort(String),
-    /// Two readings, and nothing to decide between them.
+    /// The rule can be parsed in more than one way.
     #[error("`{text}` can be read as a rule for `{one}` and as one for `{other}`")]
     Ambiguous {
-        /// The rule.
+        /// The text of the rule.
         text: String,
-        /// An identity.
+        /// The identity in one interpretation.
         one: String,
-        /// A longer one.
+        /// The longer identity in another interpretation.
         other: String,
     },
 }
 
 impl ShorthandError {
-    /// What to write instead, in the imperative.
+    /// Returns a hint on how to fix the rule.
     pub fn remedy(&self) -> &'static str {
         match self {
             ShorthandError::NoAction(_) | ShorthandError::NoIdentity(_) => {
@@ -56,33 +56,33 @@ impl ShorthandError {
 const ACTIONS: [(&str, Permission); 2] =
     [("-allow-", Permission::Allow), ("-deny-", Permission::Deny)];
 
-/// Reads the short form. An identity may itself have hyphens and the word of an action in it: what
-/// counts is that a backend stands behind the action.
+/// Parses a short-form rule. An identity may itself contain `-allow-` or `-deny-`, so an action
+/// counts only if a valid backend follows it.
 ///
 /// # Errors
-/// It cannot be read, or in more than one way.
+/// The rule is invalid or ambiguous.
 pub fn parse_short(text: &str) -> Result<AuthorizationRule, ShorthandError> {
-    let mut readings = Vec::new();
-    let mut fault = None;
+    let mut candidates = Vec::new();
+    let mut error = None;
     for (at, word, action) in actions(text) {
-        match read(text, at, word, action) {
-            Ok(rule) => readings.push(rule),
-            // The last one's: a mistyped backend is usually mistyped at its end.
-            Err(why) => fault = Some(why),
+        match parse_at(text, at, word, action) {
+            Ok(rule) => candidates.push(rule),
+            // Keep the last error, because a typo is usually near the end of the backend.
+            Err(why) => error = Some(why),
         }
     }
-    match (readings.pop(), readings.pop()) {
+    match (candidates.pop(), candidates.pop()) {
         (Some(rule), None) => Ok(rule),
         (Some(other), Some(one)) => Err(ShorthandError::Ambiguous {
             text: text.to_owned(),
             one: one.identity,
             other: other.identity,
         }),
-        (None, _) => Err(fault.unwrap_or_else(|| ShorthandError::NoAction(text.to_owned()))),
+        (None, _) => Err(error.unwrap_or_else(|| ShorthandError::NoAction(text.to_owned()))),
     }
 }
 
-/// Every place where an action may stand, from left to right.
+/// Returns every occurrence of an action, from left to right.
 fn actions(text: &str) -> impl Iterator<Item = (usize, &'static str, Permission)> {
     text.match_indices('-').filter_map(|(at, _)| {
         let found = ACTIONS.iter().find(|(word, _)| text[at..].starts_with(word));
@@ -90,7 +90,7 @@ fn actions(text: &str) -> impl Iterator<Item = (usize, &'static str, Permission)
     })
 }
 
-fn read(
+fn parse_at(
     text: &str,
     at: usize,
     word: &str,
@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn reads(text: &str, identity: &str, action: Permission, backend: &str) {
+    fn assert_parses(text: &str, identity: &str, action: Permission, backend: &str) {
         let backend = Some(backend.parse().unwrap());
         let (text, identity) = (text.to_owned(), identity.to_owned());
         assert_eq!(
@@ -124,11 +124,16 @@ mod tests {
     }
 
     #[test]
-    fn a_short_rule_is_an_identity_an_action_and_a_backend() {
-        reads("client.a-deny-127.0.0.1:8000", "client.a", Permission::Deny, "127.0.0.1:8000");
-        reads("*-allow-[::1]:80", "*", Permission::Allow, "[::1]:80");
+    fn parses_identity_action_and_backend() {
+        assert_parses(
+            "client.a-deny-127.0.0.1:8000",
+            "client.a",
+            Permission::Deny,
+            "127.0.0.1:8000",
+        );
+        assert_parses("*-allow-[::1]:80", "*", Permission::Allow, "[::1]:80");
         let spiffe = "spiffe://x/*/web-1";
-        reads(
+        assert_parses(
             &format!("{spiffe}-allow-app-1.internal:8082"),
             spiffe,
             Permission::Allow,
@@ -137,41 +142,46 @@ mod tests {
     }
 
     #[test]
-    fn an_identity_may_have_an_action_in_it() {
+    fn identity_may_contain_an_action() {
         let identity = "spiffe://x/may-deny-a/b";
-        reads(&format!("{identity}-allow-10.0.0.1:80"), identity, Permission::Allow, "10.0.0.1:80");
-        reads("a-deny-_!-allow-b:80", "a-deny-_!", Permission::Allow, "b:80");
+        assert_parses(
+            &format!("{identity}-allow-10.0.0.1:80"),
+            identity,
+            Permission::Allow,
+            "10.0.0.1:80",
+        );
+        assert_parses("a-deny-_!-allow-b:80", "a-deny-_!", Permission::Allow, "b:80");
     }
 
     #[test]
-    fn what_can_be_read_in_two_ways_is_not_guessed() {
+    fn ambiguous_rules_are_rejected() {
         for text in ["a-deny-b-allow-c:80", "a-deny-allow-b:80", "a-allow-b-allow-c-allow-d:1"] {
-            let fault = parse_short(text).unwrap_err();
-            assert!(matches!(fault, ShorthandError::Ambiguous { .. }), "{fault}");
-            assert!(fault.remedy().contains("{ identity, action, backend }"));
+            let error = parse_short(text).unwrap_err();
+            assert!(matches!(error, ShorthandError::Ambiguous { .. }), "{error}");
+            assert!(error.remedy().contains("{ identity, action, backend }"));
         }
         let message = parse_short("a-deny-b-allow-c:80").unwrap_err().to_string();
         assert!(message.contains("`a`") && message.contains("`a-deny-b`"), "{message}");
     }
 
     #[test]
-    fn what_is_no_rule_says_what_is_missing() {
+    fn errors_name_the_invalid_part() {
         type Is = fn(&ShorthandError) -> bool;
         let cases: [(&str, Is); 9] = [
-            ("CN=client.a-deny-1.1.1.1:1", |fault| matches!(fault, ShorthandError::NoIdentity(_))),
-            (" client.a-deny-1.1.1.1:1", |fault| matches!(fault, ShorthandError::NoIdentity(_))),
-            ("client.a", |fault| matches!(fault, ShorthandError::NoAction(_))),
-            ("", |fault| matches!(fault, ShorthandError::NoAction(_))),
-            ("client.a-Deny-1.1.1.1:1", |fault| matches!(fault, ShorthandError::NoAction(_))),
-            ("-deny-1.1.1.1:1", |fault| matches!(fault, ShorthandError::NoIdentity(_))),
-            ("a-deny-1.1.1.1", |fault| matches!(fault, ShorthandError::NoBackend { .. })),
-            ("a-deny-", |fault| matches!(fault, ShorthandError::NoBackend { .. })),
-            ("a-deny-1.1.1.1:0", |fault| matches!(fault, ShorthandError::NoPort(_))),
+            ("CN=client.a-deny-1.1.1.1:1", |error| matches!(error, ShorthandError::NoIdentity(_))),
+            (" client.a-deny-1.1.1.1:1", |error| matches!(error, ShorthandError::NoIdentity(_))),
+            ("client.a", |error| matches!(error, ShorthandError::NoAction(_))),
+            ("", |error| matches!(error, ShorthandError::NoAction(_))),
+            ("client.a-Deny-1.1.1.1:1", |error| matches!(error, ShorthandError::NoAction(_))),
+            ("-deny-1.1.1.1:1", |error| matches!(error, ShorthandError::NoIdentity(_))),
+            ("a-deny-1.1.1.1", |error| matches!(error, ShorthandError::NoBackend { .. })),
+            ("a-deny-", |error| matches!(error, ShorthandError::NoBackend { .. })),
+            ("a-deny-1.1.1.1:0", |error| matches!(error, ShorthandError::NoPort(_))),
         ];
         for (text, is) in cases {
-            let fault = parse_short(text).unwrap_err();
-            assert!(is(&fault), "{text}: {fault}");
-            assert!(!fault.remedy().is_empty());
+            let error = parse_short(text).unwrap_err();
+            assert!(is(&error), "{text}: {error}");
+            assert!(!error.remedy().is_empty());
         }
     }
 }

@@ -14,8 +14,8 @@ fn named(name: &str) -> Identity {
     Identity { common_name: Some(name.to_owned()), ..Identity::default() }
 }
 
-/// The decision about `identity` at `app.internal:80`, which is at 10.0.0.1: the permission, and
-/// which rule decided.
+/// Authorizes `identity` for `app.internal:80` at 10.0.0.1. Returns the permission and the index of
+/// the matching rule.
 fn decide(
     default: Permission,
     rules: &[AuthorizationRule],
@@ -34,7 +34,7 @@ fn decide(
 use Permission::{Allow, Deny};
 
 #[test]
-fn the_first_rule_that_matches_both_decides() {
+fn first_matching_rule_wins() {
     let rules = [
         rule("client.a", Deny, Some("10.0.0.2:80")),
         rule("client.b", Deny, None),
@@ -46,7 +46,7 @@ fn the_first_rule_that_matches_both_decides() {
 }
 
 #[test]
-fn where_no_rule_matches_the_default_holds() {
+fn default_applies_when_no_rule_matches() {
     let rules = [rule("client.a", Allow, None)];
     assert_eq!(decide(Deny, &rules, Some(&named("client.A"))), (Deny, None));
     assert_eq!(decide(Allow, &rules, Some(&named("other"))), (Allow, None));
@@ -54,7 +54,7 @@ fn where_no_rule_matches_the_default_holds() {
 }
 
 #[test]
-fn a_client_without_a_certificate_matches_not_even_a_star() {
+fn client_without_a_certificate_does_not_match_a_wildcard() {
     let (allow, deny) = ([rule("*", Allow, None)], [rule("*", Deny, None)]);
     assert_eq!(decide(Deny, &allow, None), (Deny, None));
     assert_eq!(decide(Allow, &deny, None), (Allow, None));
@@ -64,7 +64,7 @@ fn a_client_without_a_certificate_matches_not_even_a_star() {
 }
 
 #[test]
-fn any_of_the_names_will_do() {
+fn any_name_in_the_certificate_can_match() {
     let identity = Identity {
         common_name: Some("a".to_owned()),
         uris: vec!["spiffe://x/ns/web".to_owned()],
@@ -77,14 +77,14 @@ fn any_of_the_names_will_do() {
 }
 
 #[test]
-fn spaces_around_a_common_name_make_no_other_name() {
+fn whitespace_around_a_common_name_is_ignored() {
     for name in ["client.a", " client.a", "client.a "] {
         assert_eq!(decide(Allow, &[rule("client.a", Deny, None)], Some(&named(name))).0, Deny);
     }
 }
 
 #[test]
-fn a_rule_covers_what_it_matches_as_well() {
+fn covers_detects_shadowed_rules() {
     let at = |identity, backend| rule(identity, Deny, backend);
     let by = |identity, route: &str| AuthorizationRule {
         route: Some(route.to_owned()),
@@ -105,7 +105,7 @@ fn a_rule_covers_what_it_matches_as_well() {
 }
 
 #[test]
-fn a_backend_is_known_by_its_name_and_by_its_address() {
+fn backend_matches_by_name_or_address() {
     let identity = named("a");
     for backend in ["app.internal:80", "APP.internal:80", "10.0.0.1:80"] {
         let rules = [rule("a", Allow, Some(backend))];
@@ -118,7 +118,7 @@ fn a_backend_is_known_by_its_name_and_by_its_address() {
 }
 
 #[test]
-fn a_route_is_another_way_to_the_same_backend() {
+fn rule_with_a_route_matches_only_that_route() {
     let by = |route: &str| AuthorizationRule {
         route: Some(route.to_owned()),
         ..rule("a", Allow, Some("app.internal:80"))
@@ -128,10 +128,10 @@ fn a_route_is_another_way_to_the_same_backend() {
 }
 
 #[test]
-fn case_counts_in_every_name_but_those_of_dns() {
+fn only_dns_names_are_case_insensitive() {
     let by_dns = Identity { dns: vec!["Db.Example.com".into()], ..Identity::default() };
     let by_uri = Identity { uris: vec!["spiffe://Prod/Db".into()], ..Identity::default() };
-    for (identity, pattern, known) in [
+    for (identity, pattern, matches) in [
         (&by_dns, "db.example.com", true),
         (&by_dns, "DB.EXAMPLE.*", true),
         (&by_uri, "spiffe://Prod/*", true),
@@ -148,14 +148,14 @@ fn case_counts_in_every_name_but_those_of_dns() {
             Destination { name: &name, address: "127.0.0.1:1".parse().unwrap(), route: None };
         let decision = Authorization::new(&plan);
         let denied = decision.judge(Some(identity), destination).permission == Permission::Deny;
-        assert_eq!(denied, known, "{pattern}");
+        assert_eq!(denied, matches, "{pattern}");
     }
 }
 
-/// Nodes make keys of session tickets from this text (`node/build.rs`): with another one, nodes of two
-/// versions would not resume each other's sessions.
+/// Session ticket keys are derived from this text (`node/build.rs`). If it changed, nodes of
+/// different versions could not resume each other's sessions.
 #[test]
-fn the_debug_text_of_a_plan_is_what_it_was() {
+fn debug_format_of_the_plan_is_stable() {
     let rules = vec![rule("ann", Permission::Deny, Some("10.0.0.1:80"))];
     let plan = AuthorizationPlan { default: Permission::Allow, rules };
     assert_eq!(

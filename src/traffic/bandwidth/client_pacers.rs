@@ -1,6 +1,6 @@
-//! Bandwidth per client: all connections of a client, or all its requests, share its pacers. These
-//! live as long as one of them does, and until what was moved is paid for: a client that comes anew
-//! for each piece gets no more than one that stays.
+//! Per-client bandwidth limits. All connections or requests of a client share its pacers. The
+//! pacers persist after the last one ends until their debt is repaid, so reconnecting gains a
+//! client nothing.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher, RandomState};
@@ -20,15 +20,15 @@ use crate::traffic::plan::Rates;
 use crate::traffic::refusals::ClientName;
 
 const SHARDS: usize = 64;
-/// Clients that have gone are looked at two at a time, whenever one comes: so they are forgotten
-/// faster than new ones can go.
-const LOOKED_AT: usize = 2;
+/// The number of disconnected clients checked for removal on each arrival. With two, entries are
+/// removed faster than they accumulate.
+const EVICTION_BATCH: usize = 2;
 
 /// The pacers of all connected clients.
 #[derive(Debug)]
 pub struct ClientPacers {
     rates: Rates,
-    /// When all nodes share the rates: their pacers, the rule's id, and the salt of keys.
+    /// For a cluster-wide limit: the shared pacers, the rule's ID and the key salt.
     shared: Option<(Arc<SharedPacers>, LimitId, u64)>,
     ipv6_prefix: u8,
     clients: Box<[Mutex<Shard>]>,
@@ -38,14 +38,14 @@ pub struct ClientPacers {
 #[derive(Debug, Default)]
 struct Shard {
     clients: HashMap<PacedClient, Entry>,
-    /// Those that went and may still owe for what they moved; each once.
-    gone: VecDeque<PacedClient>,
+    /// Disconnected clients that may still be in debt. Each appears once.
+    disconnected: VecDeque<PacedClient>,
 }
 
-/// A client, as its connections are recognized.
+/// The key that groups a client's connections.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum PacedClient {
-    /// As [`client_key`] cuts it.
+    /// An address, normalized by [`client_key`].
     Address(IpAddr),
     /// A client's identity.
     Name(Arc<str>),
@@ -55,7 +55,7 @@ impl PacedClient {
     fn hash(&self, salt: u64) -> KeyHash {
         match self {
             PacedClient::Address(address) => client_hash(*address, salt),
-            // Salted again, so that no name is ever taken for an address.
+            // Use a different salt, so that a name never hashes like an address.
             PacedClient::Name(name) => {
                 KeyHash(stable_hash(stable_hash(salt, b"identity"), name.as_bytes()))
             }
@@ -67,8 +67,8 @@ impl PacedClient {
 struct Entry {
     pacers: PacerPair,
     connections: u32,
-    /// It stands in [`Shard::gone`].
-    went: bool,
+    /// Whether the client is in [`Shard::disconnected`].
+    awaits_eviction: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -84,15 +84,15 @@ impl PacerPair {
 }
 
 impl Shard {
-    /// Forgets some of those that went and owe nothing.
-    fn forget_paid(&mut self, now: Instant) {
-        for _ in 0..LOOKED_AT {
-            let Some(client) = self.gone.pop_front() else { return };
+    /// Removes a few disconnected clients that have no debt.
+    fn evict_repaid(&mut self, now: Instant) {
+        for _ in 0..EVICTION_BATCH {
+            let Some(client) = self.disconnected.pop_front() else { return };
             let Some(entry) = self.clients.get_mut(&client) else { continue };
             if entry.connections > 0 {
-                entry.went = false;
+                entry.awaits_eviction = false;
             } else if entry.pacers.both().any(|pacer| !pacer.wait(now).is_zero()) {
-                self.gone.push_back(client);
+                self.disconnected.push_back(client);
             } else {
                 self.clients.remove(&client);
             }
@@ -100,30 +100,30 @@ impl Shard {
     }
 }
 
-/// Of those that are held back, so many are named at most: there may be as many as connections.
-const MOST_NAMED: usize = 1000;
+/// Maximum number of throttled clients to list. There can be one per connection.
+const MAX_LISTED: usize = 1000;
 
-/// Clients that have had what their rate gives.
+/// The clients that are being throttled.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HeldBackClients {
-    /// A thousand of them at most.
+    /// Up to 1,000 throttled clients.
     pub named: Vec<HeldBack>,
-    /// How many more there are.
+    /// The number of throttled clients not listed.
     pub others: u64,
 }
 
-/// A client that has had what its rate gives.
+/// A client that is being throttled.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HeldBack {
-    /// Its name.
+    /// The client's name.
     pub name: ClientName,
     /// `upload` or `download`.
     pub direction: &'static str,
-    /// Bytes per second that it gets.
+    /// The client's limit in bytes per second.
     pub rate: NonZeroU64,
 }
 
-/// The hold of one connection, or of one request, on its client's pacers.
+/// A handle to a client's pacers, held by one connection or request.
 #[derive(Debug)]
 pub struct ClientPacer {
     pacers: PacerPair,
@@ -132,7 +132,7 @@ pub struct ClientPacer {
 }
 
 impl ClientPacers {
-    /// Each client gets `rates`; IPv6 clients count together by `ipv6_prefix` bits.
+    /// Limits each client to `rates`. IPv6 clients are grouped by their first `ipv6_prefix` bits.
     pub fn new(rates: Rates, ipv6_prefix: u8) -> Self {
         ClientPacers {
             rates,
@@ -143,7 +143,7 @@ impl ClientPacers {
         }
     }
 
-    /// With rates that all nodes share; `rule` is the rule's id, keys are hashed under `salt`.
+    /// Makes the limits cluster-wide. `rule` is the rule's ID, and `salt` is used to hash keys.
     pub fn with_shared(mut self, all: &Arc<SharedPacers>, rule: LimitId, salt: u64) -> Self {
         self.shared = Some((Arc::clone(all), rule, salt));
         self
@@ -166,31 +166,31 @@ impl ClientPacers {
         })
     }
 
-    /// The pacers of `client`, made when this is its only connection.
+    /// Returns the pacers for the address `client`, creating them if necessary.
     pub fn for_address(self: &Arc<Self>, client: IpAddr, now: Instant) -> ClientPacer {
-        self.share(PacedClient::Address(client_key(client, self.ipv6_prefix)), now)
+        self.acquire(PacedClient::Address(client_key(client, self.ipv6_prefix)), now)
     }
 
-    /// The pacers of the client called `name`, wherever it is.
+    /// Returns the pacers for the identity `name`, regardless of its address.
     pub fn for_identity(self: &Arc<Self>, name: &str, now: Instant) -> ClientPacer {
-        self.share(PacedClient::Name(name.into()), now)
+        self.acquire(PacedClient::Name(name.into()), now)
     }
 
-    fn share(self: &Arc<Self>, client: PacedClient, now: Instant) -> ClientPacer {
+    fn acquire(self: &Arc<Self>, client: PacedClient, now: Instant) -> ClientPacer {
         let mut shard = self.shard(&client).lock();
-        shard.forget_paid(now);
+        shard.evict_repaid(now);
         let entry = shard.clients.entry(client.clone()).or_insert_with(|| {
             let pacers = PacerPair {
                 upload: self.pacer(self.rates.upload, &client, "upload", now),
                 download: self.pacer(self.rates.download, &client, "download", now),
             };
-            Entry { pacers, connections: 0, went: false }
+            Entry { pacers, connections: 0, awaits_eviction: false }
         });
         entry.connections += 1;
         ClientPacer { pacers: entry.pacers.clone(), client, all: Arc::clone(self) }
     }
 
-    /// The clients whose next bytes wait at `now`, because they have had what their rate gives.
+    /// Returns the connected clients whose next read is delayed at `now`.
     pub fn held_back(&self, now: Instant) -> HeldBackClients {
         let mut held = HeldBackClients::default();
         for shard in &self.clients {
@@ -201,7 +201,7 @@ impl ClientPacers {
                     if *connections == 0 || pacer.wait(now).is_zero() {
                         continue;
                     }
-                    if held.named.len() == MOST_NAMED {
+                    if held.named.len() == MAX_LISTED {
                         held.others += 1;
                         continue;
                     }
@@ -216,12 +216,12 @@ impl ClientPacers {
         held
     }
 
-    /// Whether all nodes share the rates.
+    /// Whether the limits are cluster-wide.
     pub fn is_shared(&self) -> bool {
         self.shared.is_some()
     }
 
-    /// Clients with at least one connection.
+    /// Returns the number of clients with at least one connection.
     pub fn clients(&self) -> usize {
         let live = |shard: &Mutex<Shard>| {
             shard.lock().clients.values().filter(|client| client.connections > 0).count()
@@ -235,12 +235,12 @@ impl ClientPacers {
 }
 
 impl ClientPacer {
-    /// Client to backend; `None` is unlimited.
+    /// Returns the pacer for data from the client, or `None` if it is unlimited.
     pub fn upload(&self) -> Option<&Arc<Pacer>> {
         self.pacers.upload.as_ref()
     }
 
-    /// Backend to client; `None` is unlimited.
+    /// Returns the pacer for data to the client, or `None` if it is unlimited.
     pub fn download(&self) -> Option<&Arc<Pacer>> {
         self.pacers.download.as_ref()
     }
@@ -249,15 +249,15 @@ impl ClientPacer {
 impl Drop for ClientPacer {
     fn drop(&mut self) {
         let mut shard = self.all.shard(&self.client).lock();
-        let Shard { clients, gone } = &mut *shard;
+        let Shard { clients, disconnected } = &mut *shard;
         let Some(entry) = clients.get_mut(&self.client) else { return };
         entry.connections -= 1;
-        if entry.connections > 0 || entry.went {
+        if entry.connections > 0 || entry.awaits_eviction {
             return;
         }
         if entry.pacers.both().any(|pacer| pacer.was_used()) {
-            entry.went = true;
-            gone.push_back(self.client.clone());
+            entry.awaits_eviction = true;
+            disconnected.push_back(self.client.clone());
         } else {
             clients.remove(&self.client);
         }
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn connections_of_one_client_share_a_pacer_and_others_do_not() {
+    fn connections_from_one_address_share_a_pacer() {
         let (pacers, now) = (pacers(), now());
         let one = pacers.for_address("192.0.2.1".parse().unwrap(), now);
         let same = pacers.for_address("::ffff:192.0.2.1".parse().unwrap(), now);
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn connections_of_one_name_share_a_pacer_wherever_they_come_from() {
+    fn connections_with_one_identity_share_a_pacer() {
         let (pacers, now) = (pacers(), now());
         let one = pacers.for_identity("client.a", now);
         let (same, other) =
@@ -302,18 +302,18 @@ mod tests {
     }
 
     #[test]
-    fn a_client_that_goes_and_comes_again_still_owes_what_it_moved() {
+    fn debt_persists_across_reconnects() {
         let (pacers, now) = (pacers(), now());
         let address = "192.0.2.1".parse().unwrap();
         pacers.for_address(address, now).upload().unwrap().charge(1000, now);
         let again = pacers.for_address(address, now);
         assert_eq!(again.upload().unwrap().wait(now), Duration::from_secs(1));
         drop(again);
-        assert_eq!(pacers.clients(), 0, "one that has gone is none");
+        assert_eq!(pacers.clients(), 0, "disconnected clients are not counted");
     }
 
     #[test]
-    fn of_a_crowd_that_is_held_back_a_thousand_are_named_and_the_others_counted() {
+    fn list_of_throttled_clients_is_bounded() {
         let (pacers, now) = (pacers(), now());
         let of = |host: u32| pacers.for_address(IpAddr::V4((0x0a00_0000 + host).into()), now);
         let clients: Vec<_> = (0..1500).map(of).collect();
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn those_that_went_are_forgotten_when_they_have_paid() {
+    fn disconnected_clients_are_evicted_once_repaid() {
         let (pacers, now) = (pacers(), now());
         let later = now + Duration::from_secs(2);
         for host in 0..1000_u32 {
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_connection_frees_its_client() {
+    fn entry_is_removed_with_the_last_connection() {
         let (pacers, now) = (pacers(), now());
         let one = pacers.for_address("2001:db8::1".parse().unwrap(), now);
         let same = pacers.for_address("2001:db8::2".parse().unwrap(), now);

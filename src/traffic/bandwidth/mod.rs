@@ -1,4 +1,4 @@
-//! Bandwidth: pacers of one connection's reads, of a client's, and of a key that all nodes share.
+//! Bandwidth limits: the pacer, per-client pacers, and pacers shared across the cluster.
 
 pub(in crate::traffic) mod client_pacers;
 pub(in crate::traffic) mod pacer;

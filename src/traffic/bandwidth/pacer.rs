@@ -1,11 +1,11 @@
-//! A pacer: a token bucket over bytes that paces reads. What was read is charged afterwards, as it
-//! is not known before how much there is; the debt is then waited for.
+//! A token bucket that limits bandwidth by delaying reads. The size of a read is not known in
+//! advance, so it is charged afterwards, and the next read waits until the debt is repaid.
 //!
-//! The bucket is one number, the moment at which all that was charged is paid for:
+//! The bucket's state is a single time, `paid_at`, by which all charged bytes are paid for:
 //!
 //! ```text
-//!    ── now ──────────── paid_at ──▶        a debt: wait until then
-//!    ── paid_at ──────── now ──────▶        a credit: at most CREDIT of it is kept
+//! ── now ──────────── paid_at ──▶   debt: wait until paid_at
+//! ── paid_at ──────── now ──────▶   credit: capped at MAX_CREDIT
 //! ```
 
 use std::fmt;
@@ -15,15 +15,15 @@ use std::time::{Duration, Instant};
 
 use crate::traffic::caps::permits::CapKey;
 
-/// What an idle or late reader may make up for. Longer than a timer is late, and so short that it
-/// is 1 % of 5 s.
-const CREDIT: Duration = Duration::from_millis(50);
+/// Maximum credit for an idle or late reader. It covers timer jitter, yet adds only 1% over 5
+/// seconds.
+const MAX_CREDIT: Duration = Duration::from_millis(50);
 
-/// A rate that connections and threads share.
+/// A bandwidth limit that connections and threads can share.
 #[derive(Debug)]
 pub struct Pacer {
     rate: NonZeroU64,
-    /// The rate now: all of it, or this node's part.
+    /// The effective rate: either the configured rate or this node's share of it.
     current_rate: AtomicU64,
     start: Instant,
     /// Nanoseconds after `start`.
@@ -31,12 +31,12 @@ pub struct Pacer {
     shared: Option<Box<Shared>>,
 }
 
-/// What a pacer has more when all nodes share its rate.
+/// Additional state for a cluster-wide limit.
 struct Shared {
     key: CapKey,
-    /// Bytes charged since they were last taken.
+    /// Bytes charged since the last sample.
     moved: AtomicU64,
-    /// `on_active` was called, and the pacer was not found idle since.
+    /// Whether `on_active` has been called since the pacer was last idle.
     active: AtomicBool,
     on_active: Box<dyn Fn() + Send + Sync>,
 }
@@ -48,7 +48,7 @@ impl fmt::Debug for Shared {
 }
 
 impl Pacer {
-    /// `rate` is in bytes per second. Begins without credit and without debt.
+    /// Creates a pacer for `rate` bytes per second, with no credit and no debt.
     pub fn new(rate: NonZeroU64, now: Instant) -> Self {
         Pacer {
             rate,
@@ -59,7 +59,8 @@ impl Pacer {
         }
     }
 
-    /// A pacer of a rate that all nodes share; `on_active` is called when bytes move after a rest.
+    /// Creates a pacer for a cluster-wide limit. `on_active` is called when traffic starts after an
+    /// idle period.
     pub(in crate::traffic) fn shared(
         rate: NonZeroU64,
         now: Instant,
@@ -71,18 +72,19 @@ impl Pacer {
         Pacer { shared, ..Pacer::new(rate, now) }
     }
 
-    /// Bytes per second, as configured: over all nodes when they share.
+    /// Returns the configured rate in bytes per second. For a cluster-wide limit, this is the
+    /// total.
     pub fn rate(&self) -> NonZeroU64 {
         self.rate
     }
 
-    /// [`Pacer::current_rate`].
-    #[deprecated(since = "0.2.0", note = "is `current_rate` now")]
+    /// Alias of [`Pacer::current_rate`].
+    #[deprecated(since = "0.2.0", note = "renamed to `current_rate`")]
     pub fn pace(&self) -> u64 {
         self.current_rate()
     }
 
-    /// Bytes per second that this node may move now.
+    /// Returns this node's current rate in bytes per second.
     pub fn current_rate(&self) -> u64 {
         self.current_rate.load(Ordering::Relaxed)
     }
@@ -91,34 +93,32 @@ impl Pacer {
         self.current_rate.store(rate.max(1), Ordering::Relaxed);
     }
 
-    /// The key of the rate, when all nodes share it.
+    /// Returns the key of a cluster-wide limit.
     pub fn key(&self) -> Option<CapKey> {
         self.shared.as_ref().map(|shared| shared.key)
     }
 
-    /// Bytes charged since the last call.
+    /// Returns and resets the number of bytes charged since the last call.
     pub(in crate::traffic) fn take_moved(&self) -> u64 {
         self.shared.as_ref().map_or(0, |shared| shared.moved.swap(0, Ordering::Relaxed))
     }
 
-    /// Nothing moves: `on_active` is called when that ends.
+    /// Marks the pacer as idle, so that the next charge calls `on_active`.
     pub(in crate::traffic) fn set_idle(&self) {
         if let Some(shared) = &self.shared {
             shared.active.store(false, Ordering::SeqCst);
         }
     }
 
-    /// The most bytes to move before [`Pacer::charge`] is asked: what the rate gives in about 16
-    /// ms, 256 KiB at most; at least 1 KiB (so that slow rates do not read in crumbs) but never
-    /// more than 50 ms of a very slow rate.
+    /// Returns the maximum size of one read: about 16 ms of traffic, up to 256 KiB. To avoid tiny
+    /// reads at low rates, it is at least 1 KiB or 50 ms of traffic, whichever is smaller.
     pub fn quantum(&self) -> usize {
         let rate = self.current_rate();
-        let least = (rate / 20).clamp(1, 1024);
-        (rate / 64).clamp(least, 256 * 1024) as usize
+        let min_quantum = (rate / 20).clamp(1, 1024);
+        (rate / 64).clamp(min_quantum, 256 * 1024) as usize
     }
 
-    /// Charges `bytes` that were moved; returns how long to wait before the next read (zero: go
-    /// on).
+    /// Charges for `bytes` that were transferred, and returns the delay before the next read.
     pub fn charge(&self, bytes: usize, now: Instant) -> Duration {
         let now = self.since_start(now);
         let cost = (bytes as f64 * (1e9 / self.current_rate() as f64)).round() as u64;
@@ -129,7 +129,7 @@ impl Pacer {
                 (shared.on_active)();
             }
         }
-        let earliest = now.saturating_sub(CREDIT.as_nanos() as u64);
+        let earliest = now.saturating_sub(MAX_CREDIT.as_nanos() as u64);
         let pay = |paid_at: u64| paid_at.max(earliest).saturating_add(cost);
         let before =
             match self
@@ -141,13 +141,13 @@ impl Pacer {
         Duration::from_nanos(pay(before).saturating_sub(now))
     }
 
-    /// How long to wait before the next read, without charging anything.
+    /// Returns the delay before the next read, without charging.
     pub fn wait(&self, now: Instant) -> Duration {
         let paid_at = self.paid_at.load(Ordering::Relaxed);
         Duration::from_nanos(paid_at.saturating_sub(self.since_start(now)))
     }
 
-    /// Whether anything was ever charged: only then may something be owed.
+    /// Whether the pacer has ever been charged, and so could be in debt.
     pub(in crate::traffic) fn was_used(&self) -> bool {
         self.paid_at.load(Ordering::Relaxed) > 0
     }
@@ -171,8 +171,8 @@ mod tests {
         Pacer::new(NonZeroU64::new(rate).unwrap(), now)
     }
 
-    /// Bytes that `readers` take turns to move within `time`, each read as large as allowed, each
-    /// timer `late`.
+    /// Simulates `readers` that share a pacer for `time`, with maximum-size reads and timers that
+    /// fire `late`. Returns the bytes transferred.
     fn moved(rate: u64, readers: usize, time: Duration, late: Duration) -> u64 {
         let start = time::now();
         let pacer = pacer(rate, start);
@@ -192,13 +192,13 @@ mod tests {
     }
 
     #[test]
-    fn five_seconds_are_within_five_percent_at_any_rate_with_late_timers() {
+    fn rate_is_accurate_to_five_percent_with_late_timers() {
         let time = Duration::from_secs(5);
         for rate in [64 * KIB, 512 * KIB, 10 * MIB, 100 * MIB, 1024 * MIB] {
             for (readers, late) in [(1, 0), (1, 1_500), (4, 1_500), (50, 3_000)] {
                 let late = Duration::from_micros(late);
                 let share = moved(rate, readers, time, late) as f64 / (5 * rate) as f64;
-                // The first read of each reader is not waited for: that is the quantum's share.
+                // Each reader's first read is not delayed, so allow one extra quantum per reader.
                 let first = (readers as u64 * pacer(rate, time::now()).quantum() as u64) as f64
                     / (5 * rate) as f64;
                 assert!(
@@ -210,11 +210,11 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_pacer_saves_up_no_more_than_its_credit() {
+    fn idle_credit_is_capped() {
         let start = time::now();
         let pacer = pacer(MIB, start);
         let later = start + Duration::from_secs(60);
-        let credit = (MIB as f64 * CREDIT.as_secs_f64()) as usize;
+        let credit = (MIB as f64 * MAX_CREDIT.as_secs_f64()) as usize;
         assert_eq!(pacer.charge(credit, later), Duration::ZERO);
         let wait = pacer.charge(MIB as usize / 10, later);
         assert!((99..=101).contains(&wait.as_millis()), "{wait:?}");
@@ -222,16 +222,16 @@ mod tests {
     }
 
     #[test]
-    fn what_an_idle_pacer_gives_at_once_is_small_against_five_seconds() {
+    fn burst_after_idle_is_small() {
         let start = time::now();
         for rate in [64 * KIB, 10 * MIB, 100 * MIB] {
             let pacer = pacer(rate, start);
             let later = start + Duration::from_secs(60);
-            let mut at_once = pacer.quantum() as u64;
+            let mut burst = pacer.quantum() as u64;
             while pacer.charge(pacer.quantum(), later).is_zero() {
-                at_once += pacer.quantum() as u64;
+                burst += pacer.quantum() as u64;
             }
-            assert!(at_once * 50 <= 5 * rate, "{rate} B/s: {at_once} B at once");
+            assert!(burst * 50 <= 5 * rate, "{rate} B/s: {burst} B at once");
         }
     }
 
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn threads_never_lose_a_charge() {
+    fn concurrent_charges_are_not_lost() {
         let start = time::now();
         let pacer = Arc::new(pacer(MIB, start));
         std::thread::scope(|scope| {
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn an_absurd_charge_does_not_wrap_around() {
+    fn huge_charge_saturates() {
         let start = time::now();
         let pacer = pacer(1, start);
         pacer.charge(usize::MAX, start);

@@ -1,5 +1,5 @@
-//! Bandwidth that all nodes share: pacers whose rate is this node's part of the whole, as the key's
-//! owner last gave it.
+//! Cluster-wide bandwidth limits. Each pacer runs at this node's share of the total rate, as
+//! assigned by the key's owner.
 //!
 //! ```text
 //!   relay ─ charge ─▶ pacer ─ active ─▶ sample ─▶ agent ─▶ the key's owner
@@ -7,8 +7,9 @@
 //!                       └──────────── set_share ───────────────┘
 //! ```
 //!
-//! Only pacers that move more than a little are reported. One that begins has a small part, so that
-//! it can begin at all; one whose owner does not answer has the even share.
+//! Only pacers with significant traffic are reported. A new pacer starts with a small share, so
+//! that it need not wait for the owner. If the owner does not respond, the pacer uses an equal
+//! share.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -23,37 +24,37 @@ use super::pacer::Pacer;
 use crate::traffic::caps::permits::CapKey;
 use crate::traffic::cluster_api::NoCluster;
 
-/// An owner that did not answer for so long is taken for lost: its pacers get their even share.
-const SILENCE: Duration = Duration::from_secs(1);
-/// A pacer begins with its even share divided by this.
-const INITIAL_PART: u64 = 2;
-/// A pacer that moves less than its even share divided by this is not reported.
-const QUIET: f64 = 64.0;
-/// A pacer at this part of its rate wants more.
-const HUNGRY: f64 = 0.9;
+/// If the owner has not responded for this long, its pacers fall back to an equal share.
+const OWNER_TIMEOUT: Duration = Duration::from_secs(1);
+/// A new pacer starts with its equal share divided by this.
+const INITIAL_SHARE_DIVISOR: u64 = 2;
+/// A pacer that uses less than its equal share divided by this is not reported.
+const IDLE_DIVISOR: f64 = 64.0;
+/// A pacer that uses this fraction of its rate counts as saturated.
+const SATURATION: f64 = 0.9;
 
-/// The bandwidth that this node uses of one key.
+/// This node's bandwidth usage for one key.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct BandwidthDemand {
-    /// The key.
+    /// The key of the limit.
     pub key: CapKey,
-    /// The rate of all nodes together, bytes per second.
+    /// The cluster-wide limit in bytes per second.
     pub rate: u64,
-    /// Bytes per second moved since the last sample.
+    /// The throughput since the last sample, in bytes per second.
     pub moved: u64,
-    /// Whether it is held back by its rate, and would move more.
+    /// Whether the node is saturating its share and could use more.
     pub hungry: bool,
 }
 
-/// The agent's view of shared pacers.
+/// The cluster agent's interface to the shared pacers.
 pub trait PacerControl: Send + Sync {
-    /// Adds to `out` what moved since the last call, but for what hardly moved.
+    /// Appends the usage since the last call to `out`, omitting pacers that are almost idle.
     fn sample(&self, now: Instant, out: &mut Vec<BandwidthDemand>);
 
-    /// This node's part of `key` is `rate` bytes per second from now on.
+    /// Sets this node's share of `key` to `rate` bytes per second.
     fn set_share(&self, now: Instant, key: CapKey, rate: u64);
 
-    /// How many nodes share.
+    /// Sets the number of live nodes.
     fn set_nodes(&self, alive: usize);
 }
 
@@ -65,10 +66,10 @@ impl PacerControl for NoCluster {
     fn set_nodes(&self, _: usize) {}
 }
 
-/// All shared pacers of a node that move.
+/// Tracks a node's active cluster-wide pacers.
 pub struct SharedPacers {
     nodes: AtomicUsize,
-    /// Those that were charged since they were last found idle.
+    /// Pacers that became active since the last sample.
     active: Mutex<Vec<Weak<Pacer>>>,
     sampled: Mutex<Sampled>,
 }
@@ -76,13 +77,13 @@ pub struct SharedPacers {
 #[derive(Default)]
 struct Sampled {
     at: Option<Instant>,
-    moving: HashMap<CapKey, Moving>,
+    tracked: HashMap<CapKey, TrackedPacer>,
 }
 
-struct Moving {
+struct TrackedPacer {
     pacer: Weak<Pacer>,
-    /// When its owner last answered, or it began.
-    answered: Instant,
+    /// When the owner last responded, or when the pacer became active.
+    last_reply: Instant,
 }
 
 impl Default for SharedPacers {
@@ -96,12 +97,12 @@ impl Default for SharedPacers {
 }
 
 impl SharedPacers {
-    /// A pacer of `key`, for `rate` bytes per second over all nodes.
+    /// Creates a pacer for `key` with a cluster-wide limit of `rate` bytes per second.
     pub fn pacer(self: &Arc<Self>, key: CapKey, rate: NonZeroU64, now: Instant) -> Arc<Pacer> {
-        let pacer = Arc::new_cyclic(|own| {
+        let pacer = Arc::new_cyclic(|weak| {
             let all = Arc::clone(self);
-            let own = Weak::clone(own);
-            Pacer::shared(rate, now, key, Box::new(move || all.active.lock().push(own.clone())))
+            let weak = Weak::clone(weak);
+            Pacer::shared(rate, now, key, Box::new(move || all.active.lock().push(weak.clone())))
         });
         pacer.set_rate(self.initial_rate(rate.get()));
         pacer
@@ -118,7 +119,7 @@ impl SharedPacers {
     fn initial_rate(&self, rate: u64) -> u64 {
         match self.nodes() {
             1 => rate,
-            _ => self.even_share(rate).div_ceil(INITIAL_PART),
+            _ => self.even_share(rate).div_ceil(INITIAL_SHARE_DIVISOR),
         }
     }
 }
@@ -128,30 +129,30 @@ impl PacerControl for SharedPacers {
         let mut sampled = self.sampled.lock();
         for pacer in std::mem::take(&mut *self.active.lock()) {
             let Some(key) = pacer.upgrade().and_then(|pacer| pacer.key()) else { continue };
-            sampled.moving.insert(key, Moving { pacer, answered: now });
+            sampled.tracked.insert(key, TrackedPacer { pacer, last_reply: now });
         }
         let since = sampled.at.replace(now).map(|at| now.saturating_duration_since(at));
         let Some(seconds) = since.map(|since| since.as_secs_f64()).filter(|s| *s > 0.0) else {
             return;
         };
-        sampled.moving.retain(|key, moving| {
-            let Some(pacer) = moving.pacer.upgrade() else { return false };
+        sampled.tracked.retain(|key, tracked| {
+            let Some(pacer) = tracked.pacer.upgrade() else { return false };
             let rate = pacer.rate().get();
             let moved = pacer.take_moved() as f64 / seconds;
-            if moved < self.even_share(rate) as f64 / QUIET {
-                // Idle, or nearly: it begins anew when it moves again.
+            if moved < self.even_share(rate) as f64 / IDLE_DIVISOR {
+                // The pacer is almost idle, so reset it to the initial share.
                 pacer.set_rate(self.initial_rate(rate));
                 if moved == 0.0 {
                     pacer.set_idle();
                     return false;
                 }
-                moving.answered = now;
+                tracked.last_reply = now;
                 return true;
             }
-            if now.saturating_duration_since(moving.answered) >= SILENCE {
+            if now.saturating_duration_since(tracked.last_reply) >= OWNER_TIMEOUT {
                 pacer.set_rate(self.even_share(rate));
             }
-            let hungry = moved >= pacer.current_rate() as f64 * HUNGRY;
+            let hungry = moved >= pacer.current_rate() as f64 * SATURATION;
             out.push(BandwidthDemand { key: *key, rate, moved: moved as u64, hungry });
             true
         });
@@ -159,9 +160,9 @@ impl PacerControl for SharedPacers {
 
     fn set_share(&self, now: Instant, key: CapKey, rate: u64) {
         let mut sampled = self.sampled.lock();
-        let Some(moving) = sampled.moving.get_mut(&key) else { return };
-        moving.answered = now;
-        if let Some(pacer) = moving.pacer.upgrade() {
+        let Some(tracked) = sampled.tracked.get_mut(&key) else { return };
+        tracked.last_reply = now;
+        if let Some(pacer) = tracked.pacer.upgrade() {
             pacer.set_rate(rate.min(pacer.rate().get()));
         }
     }
@@ -200,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn what_moves_is_reported_and_what_hardly_moves_is_not() {
+    fn only_significant_traffic_is_reported() {
         let (all, pacer, now) = shared(4);
         assert_eq!(pacer.current_rate(), 125_000);
         assert_eq!(sample(&all, now), []);
@@ -214,13 +215,13 @@ mod tests {
         assert!(!sample(&all, now + 2 * TICK)[0].hungry);
         pacer.charge(100, now);
         assert_eq!(sample(&all, now + 3 * TICK), []);
-        assert_eq!(pacer.current_rate(), 125_000, "it begins anew");
+        assert_eq!(pacer.current_rate(), 125_000, "reset to the initial share");
     }
 
     #[test]
-    fn without_an_answer_a_node_has_its_even_share() {
-        let (all, pacer, began) = shared(4);
-        let mut now = began;
+    fn falls_back_to_an_equal_share_without_an_owner() {
+        let (all, pacer, started) = shared(4);
+        let mut now = started;
         sample(&all, now);
         for _ in 0..12 {
             now += TICK;
@@ -233,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn alone_a_node_has_the_whole_rate_and_dropped_pacers_are_forgotten() {
+    fn single_node_gets_the_full_rate_and_dropped_pacers_are_removed() {
         let (all, pacer, now) = shared(1);
         assert_eq!(pacer.current_rate(), 1_000_000);
         sample(&all, now);
@@ -241,17 +242,17 @@ mod tests {
         assert_eq!(sample(&all, now + TICK).len(), 1);
         drop(pacer);
         assert_eq!(sample(&all, now + 2 * TICK), []);
-        assert!(all.sampled.lock().moving.is_empty());
+        assert!(all.sampled.lock().tracked.is_empty());
     }
 
     #[test]
-    fn an_idle_pacer_is_reported_again_when_it_moves() {
+    fn idle_pacer_is_reported_again_when_traffic_resumes() {
         let (all, pacer, now) = shared(2);
         sample(&all, now);
         pacer.charge(50_000, now);
         assert_eq!(sample(&all, now + TICK).len(), 1);
         assert_eq!(sample(&all, now + 2 * TICK), []);
-        assert!(all.sampled.lock().moving.is_empty());
+        assert!(all.sampled.lock().tracked.is_empty());
         pacer.charge(50_000, now);
         assert_eq!(sample(&all, now + 3 * TICK).len(), 1);
     }

@@ -1,4 +1,4 @@
-//! A cap on the requests at once of one backend that follows its latency, for all workers.
+//! A backend's adaptive concurrency limit, shared by all workers.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -8,49 +8,53 @@ use parking_lot::Mutex;
 use super::gradient::{Gradient, Load};
 use super::window::Ending;
 
-/// The cap is read by one atomic. Ends of requests are counted under a lock that nobody waits for long.
+/// A concurrency limit that adapts to a backend's latency. Reading it is one atomic load, and
+/// recording a completed request takes a short lock.
 #[derive(Debug)]
 pub struct AdaptiveCap {
-    most: u32,
+    max: u32,
     limit: AtomicU32,
-    begun: AtomicU64,
+    started: AtomicU64,
     gradient: Mutex<Gradient>,
 }
 
 impl AdaptiveCap {
-    /// Never above `most`. Nodes on which `phase` is the same at the same moment find out together
-    /// what the backend can do with less to do.
-    pub fn new(most: u32, now: Instant, phase: Duration) -> Self {
-        let gradient = Gradient::new(most, now, phase);
+    /// Creates a limit that never exceeds `max`. Nodes that pass the same `phase` at the same time
+    /// probe the backend together.
+    pub fn new(max: u32, now: Instant, phase: Duration) -> Self {
+        let gradient = Gradient::new(max, now, phase);
         let limit = AtomicU32::new(gradient.limit());
-        AdaptiveCap { most, limit, begun: AtomicU64::new(0), gradient: Mutex::new(gradient) }
+        AdaptiveCap { max, limit, started: AtomicU64::new(0), gradient: Mutex::new(gradient) }
     }
 
-    /// What it never goes above.
+    /// Returns the configured maximum.
     pub fn most(&self) -> u32 {
-        self.most
+        self.max
     }
 
-    /// Requests that may be under way at once now.
+    /// Returns the current concurrency limit.
     pub fn limit(&self) -> u32 {
         self.limit.load(Ordering::Relaxed)
     }
 
-    /// A request was sent whole, and its end will be told.
+    /// Records that a request has been sent completely. Follow it with [`AdaptiveCap::end`].
     pub fn begin(&self) {
-        self.begun.fetch_add(1, Ordering::Relaxed);
+        self.started.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// The answer to a request has begun, or it has ended without. Now `under_way` requests are at the
-    /// backend, and `elsewhere` those of other nodes. Whether there is more room than before.
-    pub fn end(&self, now: Instant, ending: Ending, under_way: u32, elsewhere: u32) -> bool {
-        let load = Load { begun: self.begun.load(Ordering::Relaxed), under_way, elsewhere };
+    /// Records that a response has started or a request has ended without one. `in_flight` and
+    /// `remote_in_flight` are the in-flight requests of this node and of other nodes. Returns whether the
+    /// limit increased.
+    pub fn end(&self, now: Instant, ending: Ending, in_flight: u32, remote_in_flight: u32) -> bool {
+        let load =
+            Load { started: self.started.load(Ordering::Relaxed), in_flight, remote_in_flight };
         let mut gradient = self.gradient.lock();
         gradient.ended(now, ending, load) && self.publish(&gradient)
     }
 
-    /// A request finds no room. Whether there is some after all: nothing was answered for so long
-    /// that all that is under way may be long polls.
+    /// Call this when a request finds the limit reached. If no response has arrived for a long
+    /// time, the in-flight requests may all be long polls, so the limit is raised. Returns whether
+    /// it was.
     pub fn has_room_after_all(&self, now: Instant) -> bool {
         let mut gradient = self.gradient.lock();
         gradient.has_room_after_all(now) && self.publish(&gradient)

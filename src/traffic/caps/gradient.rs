@@ -1,345 +1,371 @@
-//! A limit on requests at once that follows latency: it falls when answers take longer because so
-//! many are under way, and grows again when they do not.
+//! An adaptive concurrency limit. It decreases when load raises latency, and increases otherwise.
 //!
 //! ```text
-//! requests of a window → their median latency, how many were under way
-//!     bearable?  the limit grows by its root; it doubles where there is hardly any load
-//!     not?       it falls as far as the latency is too high, to half at most
+//! requests in a window → median latency and concurrency
+//!     acceptable:  add the square root of the limit, or double it under light load
+//!     too high:    reduce the limit in proportion to the excess, by at most half
 //! ```
 //!
-//! That is the gradient of Netflix's concurrency-limits and Envoy's adaptive concurrency. What their
-//! users complain about comes from how they find the latency without load: Envoy lets three requests
-//! through at a time, again and again, and refuses the others meanwhile; Netflix averages over what
-//! comes, which drifts upwards as long as the load lasts. Here it is
+//! This is the gradient algorithm of Netflix's concurrency-limits and Envoy's adaptive concurrency
+//! filter, with a different estimate of the baseline (no-load) latency. Envoy periodically drops
+//! the limit to three and rejects the rest, and Netflix's moving average drifts upward under
+//! sustained load. Here the baseline comes from three sources:
 //!
-//! - what is seen when hardly anything is under way, and the lowest that is seen otherwise;
-//! - while requests are kept out for long, what a third as many take. That is tried for a moment now
-//!   and then, sooner again where it has shown much. As long as nobody is kept out, nothing is tried.
-//!   Half as many would not do: where latency grows as the load does, they take half as long, which is
-//!   what is bearable, and a limit that was ever too high would stay so;
-//! - where latency is far too high, what remains of it when a quarter of the requests is let through
-//!   for a moment and a straight line through both is drawn on to no load at all. If that is much, the
-//!   backend has become slower by itself, and fewer requests at once would help nobody. If it is not,
-//!   the line tells how many are bearable.
+//! - The latency under very light load, and otherwise the lowest latency observed.
+//! - A brief probe at one third of the limit, run periodically while the limit is rejecting
+//!   requests, and sooner if the last probe found a much lower latency. Half would not be enough:
+//!   if latency is proportional to load, the result would be exactly at the tolerance, and an
+//!   excessive limit would never come down.
+//! - If latency is far too high, a brief probe at one quarter of the limit, extrapolated linearly
+//!   to zero load. If most of the latency remains, the backend itself has become slower and a lower
+//!   limit would not help. Otherwise, the line gives the acceptable concurrency.
 //!
-//! Several nodes try together, for alone each would change little.
+//! Nodes probe at the same time, because one node alone has little effect on the load.
 //!
-//! A window's median is over the requests that *came* in it, answered or not: over those that were
-//! answered in it, the slow ones would be missing. It begins when the last step was taken, and so
-//! sees what that has brought. Requests that are under way for much longer than the median (long
-//! polls, streams, slow uploads) stand beside the limit and take none of it.
+//! A window's median covers the requests that *started* in it. Using those that finished in it
+//! would omit the slow ones. Each window starts at the previous adjustment, so it measures that
+//! adjustment's effect. Requests that take much longer than the median (long polls, streams, slow
+//! uploads) do not count against the limit.
 
 use std::time::{Duration, Instant};
 
 use super::window::{Ending, Tells, Window};
 
-/// So many at once are hardly any load, and always let through.
-const FEW: f64 = 4.0;
-/// Where the limit begins.
-const FIRST: u32 = 20;
-/// Latency may be this many times that without load.
+/// The minimum limit. This many concurrent requests count as no load.
+const MIN_LIMIT: f64 = 4.0;
+/// The initial limit.
+const INITIAL_LIMIT: u32 = 20;
+/// The acceptable latency, as a multiple of the baseline.
 const TOLERANCE: f64 = 2.0;
-/// And this many microseconds more, which are the network's and this node's.
+/// Additional acceptable latency in microseconds, for the network and this node.
 const SLACK: f64 = 1000.0;
-/// From one turn to try fewer requests to the next.
-const TURN: Duration = Duration::from_millis(500);
-/// A try after one that has found a lower latency waits for a turn whose number this divides.
-const SOON: u64 = 4;
-/// And after one that has found nothing.
-const LATER: u64 = 20;
-/// After one that has found this part of the latency or less, the next turn will do.
+/// The length of a round. Probes are scheduled in rounds.
+const ROUND: Duration = Duration::from_millis(500);
+/// After a probe finds a lower latency, the next one waits for a round that is a multiple of this.
+const SHORT_PROBE_INTERVAL: u64 = 4;
+/// The same interval after a probe that found no lower latency.
+const LONG_PROBE_INTERVAL: u64 = 20;
+/// After a probe finds less than this fraction of the baseline, the next one runs in the next
+/// round.
 const MUCH_LOWER: f64 = 0.8;
-/// So much of its latency remains without load when a backend has become slower by itself. Windows are
-/// small: less may be chance.
-const OWN: f64 = 0.7;
-/// When nothing has been answered for this long, more are let through: what is under way may be long
-/// polls.
-const SILENCE: Duration = Duration::from_secs(1);
-/// Requests that are under way for longer than this, and than so many medians, stand beside the limit.
-const LONG: Duration = Duration::from_millis(200);
-const LONG_MEDIANS: f64 = 8.0;
-/// So many unbearable windows in a row are no chance.
-const LASTING: u32 = 4;
+/// If more than this fraction of the latency remains at zero load, the backend itself has become
+/// slower. Windows are small, so a lower fraction may be noise.
+const INTRINSIC_FRACTION: f64 = 0.7;
+/// If no response arrives for this long, the limit is raised, because the in-flight requests may be
+/// long polls.
+const STALL_TIMEOUT: Duration = Duration::from_secs(1);
+/// A request is long-running if it exceeds both this time and `LONG_RUNNING_FACTOR` times the median.
+const LONG_RUNNING_MIN: Duration = Duration::from_millis(200);
+const LONG_RUNNING_FACTOR: f64 = 8.0;
+/// This many consecutive windows with excessive latency indicate real overload.
+const OVERLOAD_WINDOWS: u32 = 4;
 
-/// See the module. Latencies are in microseconds.
+/// The state of the algorithm for one backend. Latencies are in microseconds.
 #[derive(Debug)]
 pub(super) struct Gradient {
-    /// The limit never goes above this.
-    most: f64,
-    /// Of requests that are answered soon.
+    /// The upper bound of the limit.
+    max: f64,
+    /// The limit for ordinary requests.
     limit: f64,
-    /// Beside it: those that are not.
-    others: f64,
-    /// Latency without load; 0: not known yet.
-    unloaded: f64,
-    /// The last median.
+    /// The additional allowance for long-running requests.
+    long_running: f64,
+    /// The latency without load, or 0 if it is not known yet.
+    baseline: f64,
+    /// The median latency of the last window.
     latency: f64,
     window: Window,
-    /// By which those are known that are under way for long: the last two of them.
-    ages: [Age; 2],
-    /// Windows in a row that were unbearable.
-    unbearable: u32,
-    /// Fewer requests are let through.
-    trying: Option<Try>,
-    /// Turns are counted from here.
+    /// The last two checkpoints, used to count long-running requests.
+    checkpoints: [Checkpoint; 2],
+    /// The number of consecutive windows with excessive latency.
+    slow_windows: u32,
+    /// The probe in progress.
+    probe: Option<Probe>,
+    /// The start of round 0.
     origin: Instant,
-    /// The turn from which on it may be tried again.
-    next_try: u64,
-    /// The same where latency is far too high.
-    next_far: u64,
-    /// When there was an answer, or a reason to do without.
-    heard: Instant,
+    /// The earliest round for the next periodic probe.
+    next_probe: u64,
+    /// The earliest round for the next overload probe.
+    next_overload_probe: u64,
+    /// The time of the last timely response, or of the last increase for lack of one.
+    last_response: Instant,
 }
 
-/// What is known of a backend's requests.
+/// A backend's request counts.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Load {
-    /// That this node has sent so far.
-    pub(super) begun: u64,
-    /// Of these, those that are there now.
-    pub(super) under_way: u32,
-    /// Those of other nodes, as last reported.
-    pub(super) elsewhere: u32,
+    /// The total number of requests that this node has sent.
+    pub(super) started: u64,
+    /// This node's in-flight requests.
+    pub(super) in_flight: u32,
+    /// The in-flight requests of other nodes, as last reported.
+    pub(super) remote_in_flight: u32,
 }
 
-/// What a window has shown.
-struct Seen {
-    /// Requests of this node that were under way at its end, without those that take long.
+/// The measurements from one window.
+struct Sample {
+    /// This node's in-flight requests at the end of the window, excluding long-running ones.
     busy: f64,
-    /// Most that were under way at once.
-    most: f64,
-    /// Those of other nodes as well.
-    all: f64,
-    /// The median.
+    /// The peak number of in-flight requests.
+    peak: f64,
+    /// `busy` plus the in-flight requests of other nodes.
+    total: f64,
+    /// The median latency.
     latency: f64,
-    /// That is how long clients or deadlines waited, and nothing is known of what the backend can do.
-    is_late: bool,
+    /// Whether most requests timed out, so that the latency reflects timeouts and not the backend.
+    mostly_timed_out: bool,
 }
 
-/// A while with fewer requests, and what was before it.
+/// A period with a reduced limit, and the measurements from before it.
 #[derive(Clone, Copy, Debug)]
-struct Try {
+struct Probe {
     since: Instant,
-    /// The limit to go on with.
+    /// The limit to use after the probe.
     limit: f64,
-    all: f64,
+    total: f64,
     latency: f64,
-    /// Latency was far too high, and a quarter is let through instead of a third.
-    is_far: bool,
-    /// Windows that are still to come, and which of them is measured.
-    left: u32,
+    /// Whether this is an overload probe, which uses a quarter of the limit instead of a third.
+    is_overloaded: bool,
+    /// The number of windows remaining. The window in which it equals `measured` is evaluated.
+    windows_left: u32,
     measured: u32,
 }
 
-impl Try {
-    /// What requests took before it.
+impl Probe {
+    /// Returns the median latency before the probe.
     fn latency(&self) -> Duration {
         Duration::from_secs_f64(self.latency / 1e6)
     }
 }
 
-/// Requests since some moment.
+/// Request counts relative to a point in time.
 #[derive(Clone, Copy, Debug)]
-struct Age {
+struct Checkpoint {
     since: Instant,
-    /// Begun before it.
-    begun: u64,
-    /// Ended, of those that began after it.
+    /// Requests started before the checkpoint.
+    started: u64,
+    /// Requests that started after the checkpoint and have ended.
     ended: u64,
 }
 
 impl Gradient {
-    /// Never goes above `most`. Nodes that have the same `phase` at the same moment try together.
-    pub(super) fn new(most: u32, now: Instant, phase: Duration) -> Self {
-        // Their turns have the same number, as far as that matters.
-        let phase = phase.as_nanos() % (TURN.as_nanos() * u128::from(LATER));
+    /// Creates a limit that never exceeds `max`. Nodes that pass the same `phase` at the same time
+    /// probe together.
+    pub(super) fn new(max: u32, now: Instant, phase: Duration) -> Self {
+        // Round numbers only need to agree modulo the longest probe interval.
+        let phase = phase.as_nanos() % (ROUND.as_nanos() * u128::from(LONG_PROBE_INTERVAL));
         let phase = Duration::from_nanos(phase as u64);
         Gradient {
-            most: most.into(),
-            limit: most.min(FIRST).into(),
-            others: 0.0,
-            unloaded: 0.0,
+            max: max.into(),
+            limit: max.min(INITIAL_LIMIT).into(),
+            long_running: 0.0,
+            baseline: 0.0,
             latency: 0.0,
             window: Window::new(now, 0),
-            ages: [Age { since: now, begun: 0, ended: 0 }; 2],
-            unbearable: 0,
-            trying: None,
+            checkpoints: [Checkpoint { since: now, started: 0, ended: 0 }; 2],
+            slow_windows: 0,
+            probe: None,
             origin: now.checked_sub(phase).unwrap_or(now),
-            next_try: 1,
-            next_far: 0,
-            heard: now,
+            next_probe: 1,
+            next_overload_probe: 0,
+            last_response: now,
         }
     }
 
-    /// Requests that may be under way at once now.
+    /// Returns the current concurrency limit.
     pub(super) fn limit(&self) -> u32 {
-        (self.limit + self.others).min(self.most).max(1.0) as u32
+        (self.limit + self.long_running).min(self.max).max(1.0) as u32
     }
 
-    /// An answer has begun, or a request has ended without. Whether the limit may have changed.
+    /// Records that a response has started or a request has ended without one. Returns whether the
+    /// limit may have changed.
     pub(super) fn ended(&mut self, now: Instant, mut ending: Ending, load: Load) -> bool {
-        let Load { begun, under_way, elsewhere } = load;
-        // Who gave up before anybody would call it slow tells nothing.
-        if ending.tells == Tells::AtLeast && ending.took.as_secs_f64() * 1e6 < self.bearable() {
+        let Load { started, in_flight, remote_in_flight } = load;
+        // A request that was abandoned within the acceptable latency carries no information.
+        if ending.tells == Tells::AtLeast && ending.took.as_secs_f64() * 1e6 < self.acceptable() {
             ending.tells = Tells::Nothing;
         }
-        if ending.took <= self.patience() {
-            self.heard = now;
+        if ending.took <= self.stall_timeout() {
+            self.last_response = now;
         }
-        let came = now.checked_sub(ending.took).unwrap_or(now);
-        self.ages.iter_mut().for_each(|age| age.ended += u64::from(came >= age.since));
-        if self.trying.is_some_and(|few| now < few.since + few.latency())
-            && under_way > self.limit()
+        let start = now.checked_sub(ending.took).unwrap_or(now);
+        self.checkpoints
+            .iter_mut()
+            .for_each(|checkpoint| checkpoint.ended += u64::from(start >= checkpoint.since));
+        if self.probe.is_some_and(|probe| now < probe.since + probe.latency())
+            && in_flight > self.limit()
         {
-            // Those who were there before are still there: what comes now shares the backend with them.
-            self.window = Window::new(now, begun);
+            // Requests from before the probe are still in flight and would distort it, so restart
+            // the window.
+            self.window = Window::new(now, started);
             return false;
         }
-        let Some(median) = self.window.ended(now, ending, begun, under_way) else {
-            return self.hold(now, under_way);
+        let Some(median) = self.window.ended(now, ending, started, in_flight) else {
+            return self.cap_if_overloaded(now, in_flight);
         };
         self.latency = median;
-        let (under_way, most) = (f64::from(under_way), f64::from(self.window.most_under_way()));
-        let others = self.long(begun, under_way);
-        // When everything takes long, nothing of it is a long poll.
-        if median <= self.bearable() || others < self.others {
-            self.others = others;
+        let (in_flight, peak) = (f64::from(in_flight), f64::from(self.window.peak_in_flight()));
+        let long_running = self.count_long_running(started, in_flight);
+        // When all requests are slow, do not mistake them for long polls.
+        if median <= self.acceptable() || long_running < self.long_running {
+            self.long_running = long_running;
         }
-        let long = LONG.max(Duration::from_secs_f64(median * LONG_MEDIANS / 1e6));
-        if now.saturating_duration_since(self.ages[1].since) >= long {
-            self.ages = [self.ages[1], Age { since: now, begun, ended: 0 }];
+        let long_running_threshold =
+            LONG_RUNNING_MIN.max(Duration::from_secs_f64(median * LONG_RUNNING_FACTOR / 1e6));
+        if now.saturating_duration_since(self.checkpoints[1].since) >= long_running_threshold {
+            self.checkpoints = [self.checkpoints[1], Checkpoint { since: now, started, ended: 0 }];
         }
-        let busy = (under_way - self.others).max(1.0);
-        let (all, is_late) = (busy + f64::from(elsewhere), self.window.is_late());
-        self.adapt(now, &Seen { busy, most, all, latency: median, is_late });
-        self.window = Window::new(now, begun);
+        let busy = (in_flight - self.long_running).max(1.0);
+        let (total, mostly_timed_out) =
+            (busy + f64::from(remote_in_flight), self.window.mostly_timed_out());
+        self.adapt(now, &Sample { busy, peak, total, latency: median, mostly_timed_out });
+        self.window = Window::new(now, started);
         true
     }
 
-    /// Those under way that came before the older age.
-    fn long(&self, begun: u64, under_way: f64) -> f64 {
-        let Age { begun: before, ended, .. } = self.ages[0];
-        let younger = begun.saturating_sub(before).saturating_sub(ended);
-        (under_way - younger as f64).max(0.0)
+    /// Returns the number of in-flight requests that started before the older checkpoint.
+    fn count_long_running(&self, started: u64, in_flight: f64) -> f64 {
+        let Checkpoint { started: before, ended, .. } = self.checkpoints[0];
+        let younger = started.saturating_sub(before).saturating_sub(ended);
+        (in_flight - younger as f64).max(0.0)
     }
 
-    /// An answer that took longer than this says nothing of how others fare: it may be a long poll's.
-    fn patience(&self) -> Duration {
-        let micros = (self.unloaded * LONG_MEDIANS).max(self.latency * 2.0);
-        SILENCE.max(Duration::from_secs_f64(micros / 1e6))
+    /// Returns the latency above which a response may be a long poll, and so says nothing about
+    /// other requests.
+    fn stall_timeout(&self) -> Duration {
+        let micros = (self.baseline * LONG_RUNNING_FACTOR).max(self.latency * 2.0);
+        STALL_TIMEOUT.max(Duration::from_secs_f64(micros / 1e6))
     }
 
-    /// A request finds no room. Whether there is some after all.
+    /// Called when a request finds the limit reached. Raises the limit if responses have stalled,
+    /// and returns whether it did.
     pub(super) fn has_room_after_all(&mut self, now: Instant) -> bool {
-        let silent = now.saturating_duration_since(self.heard) >= self.patience();
-        if silent && f64::from(self.limit()) < self.most {
-            self.heard = now;
-            self.others += (f64::from(self.limit()) / 4.0).max(1.0);
+        let stalled = now.saturating_duration_since(self.last_response) >= self.stall_timeout();
+        if stalled && f64::from(self.limit()) < self.max {
+            self.last_response = now;
+            self.long_running += (f64::from(self.limit()) / 4.0).max(1.0);
             return true;
         }
         false
     }
 
-    /// Lets no more in than there are as soon as it shows that they take far too long.
-    fn hold(&mut self, now: Instant, under_way: u32) -> bool {
-        let busy = f64::from(under_way) - self.others;
-        let is_far = self.unloaded > 0.0 && self.window.least_median(now) > 2.0 * self.bearable();
-        let holds = is_far && busy >= FEW && busy < self.limit;
-        if holds {
+    /// Caps the limit at the current concurrency as soon as the window is certain to show overload.
+    /// Returns whether it did.
+    fn cap_if_overloaded(&mut self, now: Instant, in_flight: u32) -> bool {
+        let busy = f64::from(in_flight) - self.long_running;
+        let is_overloaded =
+            self.baseline > 0.0 && self.window.median_lower_bound(now) > 2.0 * self.acceptable();
+        let should_cap = is_overloaded && busy >= MIN_LIMIT && busy < self.limit;
+        if should_cap {
             self.limit = busy;
         }
-        holds
+        should_cap
     }
 
-    /// Takes the next step.
-    fn adapt(&mut self, now: Instant, seen: &Seen) {
-        let turn = (now.saturating_duration_since(self.origin).as_nanos() / TURN.as_nanos()) as u64;
-        if let Some(few) = self.trying.take() {
-            return self.go_on_trying(few, turn, seen);
+    /// Adjusts the limit at the end of a window.
+    fn adapt(&mut self, now: Instant, sample: &Sample) {
+        let round =
+            (now.saturating_duration_since(self.origin).as_nanos() / ROUND.as_nanos()) as u64;
+        if let Some(probe) = self.probe.take() {
+            return self.continue_probe(probe, round, sample);
         }
-        self.learn(seen);
-        let (latency, bearable) = (seen.latency, self.bearable());
-        let is_loaded = latency > self.unloaded * 1.25 + SLACK;
-        self.unbearable = if latency > bearable { self.unbearable + 1 } else { 0 };
-        let is_far = latency > 2.0 * bearable || self.unbearable >= LASTING;
-        let keeps_out = is_loaded && seen.busy >= self.limit * 0.8;
-        let is_due = is_far && turn >= self.next_far || keeps_out && turn >= self.next_try;
-        if is_due && !seen.is_late {
-            let limit = self.limit.min(seen.most);
-            // Other nodes begin a moment earlier or later: the first and the last window are theirs.
-            let (left, measured) = if seen.all > seen.busy { (3, 2) } else { (1, 1) };
-            let (all, latency) = (seen.all.max(seen.most), seen.latency);
-            self.trying = Some(Try { since: now, limit, all, latency, is_far, left, measured });
-            self.limit = limit / if is_far { 4.0 } else { 3.0 };
-        } else if latency <= bearable {
+        self.update_baseline(sample);
+        let (latency, acceptable) = (sample.latency, self.acceptable());
+        let is_loaded = latency > self.baseline * 1.25 + SLACK;
+        self.slow_windows = if latency > acceptable { self.slow_windows + 1 } else { 0 };
+        let is_overloaded = latency > 2.0 * acceptable || self.slow_windows >= OVERLOAD_WINDOWS;
+        let is_limiting = is_loaded && sample.busy >= self.limit * 0.8;
+        let is_due = is_overloaded && round >= self.next_overload_probe
+            || is_limiting && round >= self.next_probe;
+        if is_due && !sample.mostly_timed_out {
+            let limit = self.limit.min(sample.peak);
+            // Other nodes start slightly earlier or later, so measure only the middle of three
+            // windows.
+            let (windows_left, measured) = if sample.total > sample.busy { (3, 2) } else { (1, 1) };
+            let (total, latency) = (sample.total.max(sample.peak), sample.latency);
+            self.probe = Some(Probe {
+                since: now,
+                limit,
+                total,
+                latency,
+                is_overloaded,
+                windows_left,
+                measured,
+            });
+            self.limit = limit / if is_overloaded { 4.0 } else { 3.0 };
+        } else if latency <= acceptable {
             let more = if is_loaded { 0.0 } else { self.limit };
             self.limit += self.limit.sqrt().max(more);
-        } else if self.unbearable == 1 {
-            // By chance, perhaps.
-            self.limit = self.limit.min(2.0 * seen.most);
+        } else if self.slow_windows == 1 {
+            // A single slow window may be noise.
+            self.limit = self.limit.min(2.0 * sample.peak);
         } else {
-            self.limit = self.limit.min(seen.most) * (bearable / latency).max(0.5);
+            self.limit = self.limit.min(sample.peak) * (acceptable / latency).max(0.5);
         }
-        self.limit = self.limit.clamp(FEW.min(self.most), self.most);
+        self.limit = self.limit.clamp(MIN_LIMIT.min(self.max), self.max);
     }
 
-    fn go_on_trying(&mut self, mut few: Try, turn: u64, seen: &Seen) {
-        if few.left == few.measured && !seen.is_late {
-            self.judge(&mut few, turn, seen);
+    fn continue_probe(&mut self, mut probe: Probe, round: u64, sample: &Sample) {
+        if probe.windows_left == probe.measured && !sample.mostly_timed_out {
+            self.evaluate_probe(&mut probe, round, sample);
         }
-        few.left -= 1;
-        match few.left {
-            0 => self.limit = few.limit.clamp(FEW.min(self.most), self.most),
-            _ => self.trying = Some(few),
+        probe.windows_left -= 1;
+        match probe.windows_left {
+            0 => self.limit = probe.limit.clamp(MIN_LIMIT.min(self.max), self.max),
+            _ => self.probe = Some(probe),
         }
     }
 
-    /// Learns from what fewer requests took, and finds the limit to go on with.
-    fn judge(&mut self, few: &mut Try, turn: u64, &Seen { all, latency, .. }: &Seen) {
-        self.unbearable = 0;
-        self.next_far = turn + 1;
-        if !few.is_far {
-            let wait = match latency / self.unloaded {
+    /// Updates the baseline from the probe, and computes the limit to use after it.
+    fn evaluate_probe(
+        &mut self,
+        probe: &mut Probe,
+        round: u64,
+        &Sample { total, latency, .. }: &Sample,
+    ) {
+        self.slow_windows = 0;
+        self.next_overload_probe = round + 1;
+        if !probe.is_overloaded {
+            let wait = match latency / self.baseline {
                 ..MUCH_LOWER => 1,
-                ..1.0 => SOON,
-                _ => LATER,
+                ..1.0 => SHORT_PROBE_INTERVAL,
+                _ => LONG_PROBE_INTERVAL,
             };
-            self.next_try = (turn / wait + 1) * wait;
-            self.unloaded = self.unloaded.min(latency);
-            few.limit *= (self.bearable() / few.latency).clamp(0.5, 1.0);
-        } else if all > few.all / 2.0 {
-            // Other nodes have sent as many as before.
-            few.limit /= 2.0;
+            self.next_probe = (round / wait + 1) * wait;
+            self.baseline = self.baseline.min(latency);
+            probe.limit *= (self.acceptable() / probe.latency).clamp(0.5, 1.0);
+        } else if total > probe.total / 2.0 {
+            // The total load barely fell, because other nodes did not reduce theirs.
+            probe.limit /= 2.0;
         } else {
-            // How much of the latency is not the doing of the requests? A straight line through both.
-            let slope = (few.latency - latency).max(0.0) / (few.all - all);
-            let alone = latency - slope * all;
-            self.unloaded = self.unloaded.min(latency);
-            if alone > latency * OWN {
-                self.unloaded = self.unloaded.max(alone);
-                self.next_try = turn + 1;
+            // Extrapolate linearly through both measurements to find the latency at zero load.
+            let slope = (probe.latency - latency).max(0.0) / (probe.total - total);
+            let zero_load_latency = latency - slope * total;
+            self.baseline = self.baseline.min(latency);
+            if zero_load_latency > latency * INTRINSIC_FRACTION {
+                self.baseline = self.baseline.max(zero_load_latency);
+                self.next_probe = round + 1;
             }
-            let bearable = all + (self.bearable() - latency) / slope.max(1e-6);
-            few.limit *= (bearable / few.all).clamp(0.0, 1.0);
+            let acceptable = total + (self.acceptable() - latency) / slope.max(1e-6);
+            probe.limit *= (acceptable / probe.total).clamp(0.0, 1.0);
         }
     }
 
-    /// Learns of the latency without load.
-    fn learn(&mut self, &Seen { all, latency, is_late, .. }: &Seen) {
-        if is_late {
+    /// Updates the baseline latency from a window.
+    fn update_baseline(&mut self, &Sample { total, latency, mostly_timed_out, .. }: &Sample) {
+        if mostly_timed_out {
             return;
         }
-        if self.unloaded == 0.0 {
-            self.unloaded = latency;
-        } else if all <= FEW {
-            self.unloaded += (latency - self.unloaded) / 4.0;
-        } else if latency < self.unloaded {
-            self.unloaded += (latency - self.unloaded) / 8.0;
+        if self.baseline == 0.0 {
+            self.baseline = latency;
+        } else if total <= MIN_LIMIT {
+            self.baseline += (latency - self.baseline) / 4.0;
+        } else if latency < self.baseline {
+            self.baseline += (latency - self.baseline) / 8.0;
         }
     }
 
-    fn bearable(&self) -> f64 {
-        self.unloaded * TOLERANCE + SLACK
+    fn acceptable(&self) -> f64 {
+        self.baseline * TOLERANCE + SLACK
     }
 }
 

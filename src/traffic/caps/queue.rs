@@ -1,12 +1,12 @@
-//! The queue before a cap on requests at once: bounded, first come first served.
+//! A bounded FIFO queue for requests that exceed a concurrency limit.
 //!
-//! A permit that comes back is no permit for whoever asks next: the first in the queue is told, and
-//! tries. As in `upstream::queue` two counters keep that from being lost without a lock on the usual
-//! path: who gives a permit back lowers the count of permits and then reads `waiting`, who joins the
-//! queue raises `waiting` and then tries. One of the two sees the other.
+//! A released permit wakes the first waiter, which then tries to acquire it. As in
+//! `upstream::queue`, ordering prevents lost wakeups without a lock on the common path. A releaser
+//! decrements the permit count and then reads `waiting`, while a waiter increments `waiting` and
+//! then tries to acquire. At least one of them sees the other's write.
 //!
-//! It lives as long as the connections under the cap are counted, over reloads: who waits keeps the
-//! place when the cap changes.
+//! The queue persists across reloads together with the connection counts, so waiters keep their
+//! position when the limit changes.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,16 +18,16 @@ use parking_lot::Mutex;
 
 use crate::traffic::turnover::Turnover;
 
-/// A bounded wait for a permit.
+/// Settings for queuing requests that wait for a permit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CapQueuePlan {
-    /// Requests that may wait at once; 0: none.
+    /// Maximum number of queued requests. Zero disables the queue.
     pub size: u32,
-    /// Longest wait.
+    /// Maximum time in the queue.
     pub timeout: Duration,
 }
 
-/// See the module.
+/// The requests that are waiting for a permit.
 #[derive(Debug, Default)]
 pub(super) struct CapQueue {
     waiting: AtomicU32,
@@ -45,12 +45,12 @@ struct QueueState {
 struct Waiter {
     id: u64,
     since: Instant,
-    /// There may be a permit for it, once it is the first.
-    due: bool,
+    /// Whether this waiter should try to acquire a permit once it is first.
+    notified: bool,
     waker: Option<Waker>,
 }
 
-/// A place in the queue, which is left on drop.
+/// A position in the queue. Dropping it leaves the queue.
 #[derive(Debug)]
 #[must_use = "dropping this leaves the queue"]
 pub struct CapQueueEntry {
@@ -59,17 +59,17 @@ pub struct CapQueueEntry {
 }
 
 impl CapQueue {
-    /// Requests that wait.
+    /// Returns the number of queued requests.
     pub(super) fn waiting(&self) -> u32 {
         self.waiting.load(Ordering::SeqCst)
     }
 
-    /// Since when the first one waits.
+    /// Returns the time at which the first waiter joined.
     pub(super) fn oldest(&self) -> Option<Instant> {
         self.state.lock().waiters.front().map(|waiter| waiter.since)
     }
 
-    /// Behind at most `size` - 1 others; `None`: it is full.
+    /// Joins the queue, or returns `None` if it already has `size` waiters.
     pub(super) fn enter(self: &Arc<Self>, size: u32, since: Instant) -> Option<CapQueueEntry> {
         let mut state = self.state.lock();
         if state.waiters.len() as u64 >= u64::from(size) {
@@ -77,19 +77,19 @@ impl CapQueue {
         }
         let id = state.next_id;
         state.next_id += 1;
-        state.waiters.push_back(Waiter { id, since, due: true, waker: None });
+        state.waiters.push_back(Waiter { id, since, notified: true, waker: None });
         self.waiting.fetch_add(1, Ordering::SeqCst);
         Some(CapQueueEntry { queue: Arc::clone(self), id })
     }
 
-    /// A permit came back, or there are more.
-    pub(super) fn freed(&self) {
+    /// Wakes the first waiter after a permit was released or added.
+    pub(super) fn notify_available(&self) {
         if self.waiting() > 0 {
-            self.state.lock().tell_first();
+            self.state.lock().wake_first();
         }
     }
 
-    /// Seconds after which one who finds no room is to come again.
+    /// Returns the `Retry-After` value in seconds for a rejected client.
     pub(super) fn retry_after(&self, now: Instant) -> u32 {
         let state = self.state.lock();
         state.turnover.seconds_for(state.waiters.len() as u32 + 1, now)
@@ -97,9 +97,9 @@ impl CapQueue {
 }
 
 impl QueueState {
-    fn tell_first(&mut self) {
+    fn wake_first(&mut self) {
         if let Some(first) = self.waiters.front_mut() {
-            first.due = true;
+            first.notified = true;
             if let Some(waker) = first.waker.take() {
                 waker.wake();
             }
@@ -108,23 +108,23 @@ impl QueueState {
 }
 
 impl CapQueueEntry {
-    /// Ready when it is its turn to try for a permit.
+    /// Ready when this waiter should try to acquire a permit.
     pub fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let mut state = self.queue.state.lock();
         let is_first = state.waiters.front().is_some_and(|first| first.id == self.id);
-        let Some(own) = state.waiters.iter_mut().find(|waiter| waiter.id == self.id) else {
+        let Some(entry) = state.waiters.iter_mut().find(|waiter| waiter.id == self.id) else {
             return Poll::Ready(());
         };
-        if is_first && std::mem::take(&mut own.due) {
+        if is_first && std::mem::take(&mut entry.notified) {
             return Poll::Ready(());
         }
-        if !own.waker.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) {
-            own.waker = Some(cx.waker().clone());
+        if !entry.waker.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) {
+            entry.waker = Some(cx.waker().clone());
         }
         Poll::Pending
     }
 
-    /// It got its permit.
+    /// Leaves the queue after acquiring a permit.
     pub fn served(self, now: Instant) {
         self.queue.state.lock().turnover.served(now);
     }
@@ -142,8 +142,8 @@ impl Drop for CapQueueEntry {
         if state.waiters.len() < before {
             self.queue.waiting.fetch_sub(1, Ordering::SeqCst);
         }
-        // There may be more than one permit, or this one was told and did not try.
-        state.tell_first();
+        // More permits may be free, or this waiter may have been woken without using its turn.
+        state.wake_first();
     }
 }
 
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_is_told_and_the_next_when_it_leaves() {
+    fn only_the_first_waiter_is_woken() {
         let queue = Arc::new(CapQueue::default());
         let woken = [(); 3].map(|()| Arc::new(Woken::default()));
         let now = Instant::now();
@@ -179,14 +179,14 @@ mod tests {
         assert!(queue.enter(3, now).is_none(), "it is full");
         assert_eq!(queue.oldest(), Some(now));
         let [first, second, third] = &mut entries;
-        // It tries once when it comes.
+        // A new waiter tries once immediately.
         assert!(is_due(first.as_mut().unwrap(), &woken[0]));
         assert!(!is_due(first.as_mut().unwrap(), &woken[0]));
         assert!(!is_due(second.as_mut().unwrap(), &woken[1]));
-        queue.freed();
+        queue.notify_available();
         assert!(woken[0].0.load(Ordering::Relaxed) && !woken[1].0.load(Ordering::Relaxed));
         assert!(is_due(first.as_mut().unwrap(), &woken[0]));
-        // One in the middle leaves, and then the first.
+        // The middle waiter leaves, then the first.
         drop(second.take());
         assert!(!is_due(third.as_mut().unwrap(), &woken[2]));
         drop(first.take());

@@ -1,97 +1,98 @@
-//! The median latency of the requests that came in a window, found as soon as half of them have ended.
+//! Measures the median latency of the requests that start in a window. The result is available as
+//! soon as half of them have ended.
 
 use std::time::{Duration, Instant};
 
-/// Least length of a window.
-const LENGTH: Duration = Duration::from_millis(100);
-/// Least requests of a window.
-const FEWEST: u64 = 16;
-/// After this long those that have ended must do.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// Parts of a doubling: a latency is known to 9 %.
-const STEPS: f64 = 4.0;
-/// Up to more than an hour.
+/// Minimum length of a window.
+const MIN_LENGTH: Duration = Duration::from_millis(100);
+/// Minimum number of requests in a window.
+const MIN_REQUESTS: u64 = 16;
+/// After this long, the median is computed from the requests that have ended so far.
+const MAX_WAIT: Duration = Duration::from_secs(2);
+/// Histogram buckets per doubling, which gives a precision of about 9%.
+const BUCKETS_PER_DOUBLING: f64 = 4.0;
+/// Enough buckets for more than an hour.
 const BUCKETS: usize = 128;
 
-/// How a request came to an end, or to the beginning of its answer.
+/// A latency sample, taken when a response starts or a request ends without one.
 #[derive(Clone, Copy, Debug)]
 pub struct Ending {
-    /// How long that took.
+    /// The time since the request was sent.
     pub took: Duration,
-    /// What that says of the backend's latency.
+    /// How `took` relates to the backend's latency.
     pub tells: Tells,
 }
 
-/// What an end says of a latency.
+/// How a measured time relates to the backend's latency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tells {
-    /// It is the latency.
+    /// The backend responded, so the time is its latency.
     Latency,
-    /// Client or deadline waited no longer.
+    /// The request was cancelled or timed out, so the time is a lower bound.
     AtLeast,
-    /// It failed.
+    /// The request failed, so the time carries no information.
     Nothing,
 }
 
-/// See the module.
+/// The latency histogram of one window.
 #[derive(Debug)]
 pub(super) struct Window {
     since: Instant,
-    /// Requests that came before it.
+    /// The number of requests that started before the window.
     before: u64,
-    /// When it has enough of them, and how many it has.
+    /// The end time and request count, once the window has enough requests.
     closed: Option<(Instant, u64)>,
     ended: u64,
-    /// Of these, those for which nobody waited until the answer.
-    late: u64,
-    /// Most requests at once.
-    under_way: u32,
-    /// Latencies by size, each [`STEPS`] of a doubling of a microsecond.
+    /// The number of ended requests that were cancelled or timed out.
+    timed_out: u64,
+    /// The peak number of in-flight requests.
+    peak_in_flight: u32,
+    /// A logarithmic histogram of latencies in microseconds, with [`BUCKETS_PER_DOUBLING`] buckets per doubling.
     latencies: [u32; BUCKETS],
 }
 
 impl Window {
-    /// Begins `now`, after `before` requests.
+    /// Starts a window at `now`, when `before` requests have been started in total.
     pub(super) fn new(now: Instant, before: u64) -> Self {
         Window {
             since: now,
             before,
             closed: None,
             ended: 0,
-            late: 0,
-            under_way: 0,
+            timed_out: 0,
+            peak_in_flight: 0,
             latencies: [0; BUCKETS],
         }
     }
 
-    /// A request has ended, when `begun` had come in all and `under_way` were there. The median in
-    /// microseconds, when that is known now.
+    /// Records the end of a request, given the total number of requests started and the number in
+    /// flight. Returns the median in microseconds once it is known.
     pub(super) fn ended(
         &mut self,
         now: Instant,
         ending: Ending,
-        begun: u64,
-        under_way: u32,
+        started: u64,
+        in_flight: u32,
     ) -> Option<f64> {
-        self.under_way = self.under_way.max(under_way);
+        self.peak_in_flight = self.peak_in_flight.max(in_flight);
         let length = now.saturating_duration_since(self.since);
-        let size = begun.saturating_sub(self.before);
-        if self.closed.is_none() && length >= LENGTH && size >= FEWEST {
+        let size = started.saturating_sub(self.before);
+        if self.closed.is_none() && length >= MIN_LENGTH && size >= MIN_REQUESTS {
             self.closed = Some((now, size));
         }
         let took = ending.took;
-        // How long all of its requests are here already.
-        let waited =
+        // The minimum age of any request that belongs to this window.
+        let min_age =
             self.closed.map_or(Duration::ZERO, |(end, _)| now.saturating_duration_since(end));
-        if took <= length && took >= waited {
+        if took <= length && took >= min_age {
             match ending.tells {
                 Tells::Latency | Tells::AtLeast => {
-                    let step = micros(took).max(1.0).log2() * STEPS;
-                    self.latencies[(step as usize).min(BUCKETS - 1)] += 1;
+                    let bucket = micros(took).max(1.0).log2() * BUCKETS_PER_DOUBLING;
+                    self.latencies[(bucket as usize).min(BUCKETS - 1)] += 1;
                     self.ended += 1;
-                    self.late += u64::from(ending.tells == Tells::AtLeast);
+                    self.timed_out += u64::from(ending.tells == Tells::AtLeast);
                 }
-                // As if it had not come.
+                // Exclude the request from the window.
                 Tells::Nothing => self.before += 1,
             }
         }
@@ -99,34 +100,34 @@ impl Window {
         if self.ended * 2 > size {
             return Some(self.quantile(size / 2));
         }
-        // Most of what came are long polls.
-        (length > PATIENCE && self.ended * 8 > size).then(|| self.quantile(self.ended / 2))
+        // Most of the requests are long polls, so stop waiting for them.
+        (length > MAX_WAIT && self.ended * 8 > size).then(|| self.quantile(self.ended / 2))
     }
 
-    /// What the median is at least, as far as that is known.
-    pub(super) fn least_median(&self, now: Instant) -> f64 {
+    /// Returns a lower bound for the median, or 0 while the window is still open.
+    pub(super) fn median_lower_bound(&self, now: Instant) -> f64 {
         self.closed.map_or(0.0, |(end, _)| micros(now.saturating_duration_since(end)))
     }
 
-    /// Whether most of the requests got no answer in time: how long they took is somebody's patience.
-    pub(super) fn is_late(&self) -> bool {
-        self.late * 2 > self.ended
+    /// Whether most of the ended requests were cancelled or timed out.
+    pub(super) fn mostly_timed_out(&self) -> bool {
+        self.timed_out * 2 > self.ended
     }
 
-    /// Most requests that were under way at once.
-    pub(super) fn most_under_way(&self) -> u32 {
-        self.under_way
+    /// Returns the peak number of in-flight requests.
+    pub(super) fn peak_in_flight(&self) -> u32 {
+        self.peak_in_flight
     }
 
-    /// The latency that `rank` requests were below.
+    /// Returns the latency with the given rank in ascending order.
     fn quantile(&self, rank: u64) -> f64 {
         let mut below = 0;
-        for (step, &count) in self.latencies.iter().enumerate() {
+        for (bucket, &count) in self.latencies.iter().enumerate() {
             let count = u64::from(count);
             if below + count > rank {
-                // As if they lay evenly within the step.
+                // Assume an even distribution within the bucket.
                 let part = ((rank - below) as f64 + 0.5) / count as f64;
-                return ((step as f64 + part) / STEPS).exp2();
+                return ((bucket as f64 + part) / BUCKETS_PER_DOUBLING).exp2();
             }
             below += count;
         }

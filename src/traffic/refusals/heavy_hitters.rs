@@ -1,27 +1,27 @@
-//! The keys that come most often, in a small table, whatever else comes: the Space-Saving algorithm
-//! (A. Metwally, D. Agrawal, A. El Abbadi, *Efficient computation of frequent and top-k elements in
-//! data streams*, 2005), under forward decay (G. Cormode, V. Shkapenyuk, D. Srivastava, B. Xu,
-//! *Forward decay*, 2009): what came a minute ago counts half.
+//! Tracks the most frequent keys in a fixed-size table. It uses the Space-Saving algorithm (A.
+//! Metwally, D. Agrawal, A. El Abbadi, *Efficient computation of frequent and top-k elements in
+//! data streams*, 2005) with forward decay (G. Cormode, V. Shkapenyuk, D. Srivastava, B. Xu,
+//! *Forward decay*, 2009) and a half-life of one minute.
 //!
-//! A newcomer takes the place of the lightest key and goes on from its weight, so whatever makes up
-//! more than 1/[`PLACES`] of the recent events is in the table. The weight only decides who stays;
-//! what is told of a key is counted beside it, from its first event in the table on.
+//! A new key replaces the key with the lowest weight and inherits that weight, so every key with
+//! more than 1/[`CAPACITY`] of the recent events is in the table. Weights only decide eviction.
+//! Reported counts are kept separately and start when the key enters the table.
 
-/// Keys that are kept.
-pub(super) const PLACES: usize = 128;
-/// Seconds after which an event counts half.
+/// The number of keys tracked.
+pub(super) const CAPACITY: usize = 128;
+/// The half-life of an event's weight, in seconds.
 const HALF_LIFE: f64 = 60.0;
-/// Weights are scaled down before they come near the end of their type.
-const MOST_GAIN: f64 = 1e100;
+/// Weights are rescaled at this gain to prevent overflow.
+const MAX_GAIN: f64 = 1e100;
 
-/// The table. `T` is what is kept of each key.
+/// The most frequent keys, each with a value of type `T`.
 #[derive(Debug)]
 pub(super) struct HeavyHitters<T> {
-    /// Apart from the rest, so that a search reads little memory.
+    /// Stored separately, so that a search touches few cache lines.
     keys: Vec<u64>,
     weights: Vec<f64>,
-    kept: Vec<T>,
-    /// The weight of an event in the second `second`.
+    values: Vec<T>,
+    /// The weight of an event that occurs in `second`.
     gain: f64,
     second: u32,
 }
@@ -31,37 +31,37 @@ impl<T> HeavyHitters<T> {
         HeavyHitters {
             keys: Vec::new(),
             weights: Vec::new(),
-            kept: Vec::new(),
+            values: Vec::new(),
             gain: 1.0,
             second: 0,
         }
     }
 
-    /// Counts an event of `key` in the second `now`, and returns what is kept of it: `new` makes it
-    /// when the key is not in the table.
+    /// Counts an event for `key` in the second `now` and returns the key's value. `new` creates the
+    /// value if the key is not in the table.
     pub(super) fn add(&mut self, key: u64, now: u32, new: impl FnOnce() -> T) -> &mut T {
         self.advance(now);
         let at = match self.keys.iter().position(|known| *known == key) {
             Some(at) => at,
-            None if self.keys.len() < PLACES => {
+            None if self.keys.len() < CAPACITY => {
                 self.keys.push(key);
                 self.weights.push(0.0);
-                self.kept.push(new());
+                self.values.push(new());
                 self.keys.len() - 1
             }
             None => {
                 let at = self.lightest();
-                (self.keys[at], self.kept[at]) = (key, new());
+                (self.keys[at], self.values[at]) = (key, new());
                 at
             }
         };
         self.weights[at] += self.gain;
-        &mut self.kept[at]
+        &mut self.values[at]
     }
 
-    /// All that are in the table.
+    /// Iterates over the tracked keys and their values.
     pub(super) fn iter(&self) -> impl Iterator<Item = (u64, &T)> {
-        self.keys.iter().copied().zip(&self.kept)
+        self.keys.iter().copied().zip(&self.values)
     }
 
     fn advance(&mut self, now: u32) {
@@ -70,29 +70,30 @@ impl<T> HeavyHitters<T> {
         }
         self.gain *= (f64::from(now - self.second) / HALF_LIFE).exp2();
         self.second = now;
-        if self.gain > MOST_GAIN {
+        if self.gain > MAX_GAIN {
             let gain = std::mem::replace(&mut self.gain, 1.0);
-            // After hours of silence the gain may be infinite, and all that was counts for nothing.
+            // After a long idle period the gain may be infinite, which correctly sets all weights
+            // to zero.
             self.weights.iter_mut().for_each(|weight| *weight /= gain);
         }
     }
 
-    /// The place of the least weight; four sums at a time, as each comparison waits for the one
-    /// before.
+    /// Returns the index of the lowest weight. Four independent lanes avoid a serial chain of
+    /// comparisons.
     fn lightest(&self) -> usize {
-        let mut least = [(f64::INFINITY, 0); 4];
-        for (at, four) in self.weights.chunks_exact(4).enumerate() {
-            for (lane, (least, weight)) in least.iter_mut().zip(four).enumerate() {
-                if *weight < least.0 {
-                    *least = (*weight, 4 * at + lane);
+        let mut min = [(f64::INFINITY, 0); 4];
+        for (at, chunk) in self.weights.chunks_exact(4).enumerate() {
+            for (lane, (min, weight)) in min.iter_mut().zip(chunk).enumerate() {
+                if *weight < min.0 {
+                    *min = (*weight, 4 * at + lane);
                 }
             }
         }
-        least.into_iter().min_by(|a, b| a.0.total_cmp(&b.0)).map_or(0, |(_, at)| at)
+        min.into_iter().min_by(|a, b| a.0.total_cmp(&b.0)).map_or(0, |(_, at)| at)
     }
 }
 
-const _: () = assert!(PLACES.is_multiple_of(4));
+const _: () = assert!(CAPACITY.is_multiple_of(4));
 
 #[cfg(test)]
 mod tests {
@@ -111,25 +112,25 @@ mod tests {
     }
 
     #[test]
-    fn who_comes_often_stays_while_a_million_others_come_once() {
-        // One event in fifty, which is more than 1/128 of them.
+    fn frequent_key_survives_a_million_unique_keys() {
+        // Key 7 has 2% of the events, which is more than 1/128.
         let events = (0..1_000_000_u64).map(|n| (if n % 50 == 0 { 7 } else { 1000 + n }, 0));
         let table = table(events);
-        assert_eq!(table.keys.len(), PLACES);
+        assert_eq!(table.keys.len(), CAPACITY);
         assert!(count(&table, 7).unwrap() > 19_000, "{:?}", count(&table, 7));
     }
 
     #[test]
-    fn who_came_often_long_ago_makes_room() {
-        let early = (0..100_000).map(|n| (n % PLACES as u64, 0));
-        // After twenty minutes ten thousand old events weigh less than one.
-        let late = (0..PLACES as u64).flat_map(|n| [(1000 + n, 1500); 2]);
+    fn formerly_frequent_keys_are_evicted() {
+        let early = (0..100_000).map(|n| (n % CAPACITY as u64, 0));
+        // After 25 minutes, all old events for a key weigh less than one new event.
+        let late = (0..CAPACITY as u64).flat_map(|n| [(1000 + n, 1500); 2]);
         let table = table(early.chain(late));
-        assert!((1000..1000 + PLACES as u64).all(|key| count(&table, key) == Some(2)));
+        assert!((1000..1000 + CAPACITY as u64).all(|key| count(&table, key) == Some(2)));
     }
 
     #[test]
-    fn weights_have_no_end() {
+    fn weights_stay_finite() {
         let mut table = table((0..400_u32).map(|n| (u64::from(n % 3), n * 600)));
         assert!(table.weights.iter().all(|weight| weight.is_finite()) && table.gain.is_finite());
         table.add(9, u32::MAX, || 0);

@@ -1,9 +1,9 @@
-//! Who was refused lately: the few clients of a limit that were refused most, by name.
+//! Tracks the clients that a limit has rejected most often, by name.
 //!
-//! The tables of limits hold keys as hashes, and that is enough to limit them. People ask for names,
-//! and only of clients that are refused; so a refusal leaves one here, and an admission nothing. The
-//! record has a bound, and says how many refusals it has no name for. A refusal that finds it busy
-//! does not wait: it counts among those.
+//! Limiters store only key hashes. Operators need names, but only for rejected clients, so names
+//! are recorded here on rejection, and admitted requests cost nothing. The record is bounded, and
+//! its totals include rejections that have no name. A rejection that finds the lock held does not
+//! wait, and is counted only in the totals.
 
 mod heavy_hitters;
 mod name;
@@ -19,34 +19,34 @@ use recent::Recent;
 
 pub use name::ClientName;
 
-/// The span of the short count, in slots of a second.
-const SHORT: usize = 10;
-/// Slots of the long count, and how long each is: five minutes in all.
-const LONG: (usize, u32) = (10, 30);
-/// What a client asks for is told over so many seconds, and up to twice as many.
-const ASKED_OVER: f64 = 10.0;
+/// The short window, in one-second slots.
+const SHORT_WINDOW: usize = 10;
+/// The long window as a slot count and seconds per slot, five minutes in total.
+const LONG_WINDOW: (usize, u32) = (10, 30);
+/// A client's request rate is averaged over one to two times this many seconds.
+const RATE_WINDOW: f64 = 10.0;
 
-/// The refusals of one limit. Takes memory with the first one, 30 kB at most.
+/// The recent rejections of one limit. It allocates on the first rejection and uses at most 30 kB.
 #[derive(Debug, Default)]
 pub struct Refusals {
     record: Mutex<Option<Box<Record>>>,
-    /// Refusals that found the record busy.
+    /// Rejections that found the lock held.
     missed: AtomicU32,
 }
 
-/// What the limiter tells of a refusal.
+/// One rejection, as reported by the limiter.
 pub(in crate::traffic) struct Refused<'a> {
-    /// The client, as its name hashes.
+    /// The client's key hash.
     pub(in crate::traffic) key: u64,
-    /// Makes the name of one that is not in the record.
+    /// Builds the client's name. Called only if the client is not tracked yet.
     pub(in crate::traffic) name: &'a dyn Fn() -> ClientName,
-    /// What this node has admitted of it so far; `None`: nobody knows.
+    /// Returns how many of the client's requests this node has admitted, if known.
     pub(in crate::traffic) admitted: &'a dyn Fn() -> Option<u64>,
 }
 
 #[derive(Debug)]
 struct Record {
-    /// When time begins.
+    /// The reference point for all times in the record.
     origin: Instant,
     clients: HeavyHitters<Client>,
     all: Counts,
@@ -54,8 +54,8 @@ struct Record {
 
 #[derive(Clone, Copy, Debug)]
 struct Counts {
-    short: Recent<SHORT>,
-    long: Recent<{ LONG.0 }>,
+    short: Recent<SHORT_WINDOW>,
+    long: Recent<{ LONG_WINDOW.0 }>,
 }
 
 #[derive(Debug)]
@@ -64,27 +64,27 @@ struct Client {
     counts: Counts,
     last: Duration,
     refused: u64,
-    /// What it asks for is counted from the older one, which is 10 to 20 s back.
-    marks: [Mark; 2],
+    /// Checkpoints for the request rate. It is measured from the older one, 10 to 20 seconds ago.
+    checkpoints: [Checkpoint; 2],
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Mark {
+struct Checkpoint {
     at: Duration,
     refused: u64,
     admitted: Option<u64>,
 }
 
-/// The refusals of a limit at one moment.
+/// A snapshot of a limit's recent rejections.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RefusedClients {
-    /// In no order.
+    /// The most frequently rejected clients, in no particular order.
     pub clients: Vec<RefusedClient>,
-    /// All refusals, those without a name as well.
+    /// All rejections, including those of untracked clients.
     pub all: RefusedCounts,
 }
 
-/// How many were refused.
+/// Rejection counts for two windows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RefusedCounts {
     /// In the last ten seconds.
@@ -93,22 +93,22 @@ pub struct RefusedCounts {
     pub long: u64,
 }
 
-/// A client that was refused within the last five minutes.
+/// A client that was rejected within the last five minutes.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RefusedClient {
-    /// Its name.
+    /// The client's name.
     pub name: ClientName,
-    /// Its refusals since it is in the record.
+    /// Its rejections since tracking started.
     pub refused: RefusedCounts,
-    /// Since the last one.
+    /// The time since its last rejection.
     pub last: Duration,
-    /// What it asks this node for, per second; `None`: it has not come for a while, or nobody knows
-    /// what was admitted of it.
+    /// Its request rate at this node, per second. `None` if it has not been rejected recently or
+    /// its admissions are unknown.
     pub asked: Option<f64>,
 }
 
 impl Refusals {
-    /// Records one refusal. Waits for nobody.
+    /// Records one rejection without blocking.
     pub(in crate::traffic) fn add(&self, refused: &Refused<'_>, now: Instant) {
         let Some(mut record) = self.record.try_lock() else {
             self.missed.fetch_add(1, Ordering::Relaxed);
@@ -118,10 +118,11 @@ impl Refusals {
         let at = now.saturating_duration_since(record.origin);
         record.all.add(at, 1 + self.take_missed());
         let new = || Client::new((refused.name)(), at, (refused.admitted)());
-        record.clients.add(refused.key, second(at), new).refused(at, refused.admitted);
+        record.clients.add(refused.key, second(at), new).record_rejection(at, refused.admitted);
     }
 
-    /// Who was refused lately; `admitted` tells what this node has admitted of a key so far.
+    /// Returns the recently rejected clients. `admitted` returns this node's admission count for a
+    /// key.
     pub(in crate::traffic) fn clients(
         &self,
         now: Instant,
@@ -133,9 +134,9 @@ impl Refusals {
         record.all.add(at, self.take_missed());
         let clients = record.clients.iter().filter_map(|(key, client)| {
             let refused = client.counts.sum(at);
-            let (last, shown) = (at.saturating_sub(client.last), refused.long > 0);
-            let asked = || client.asked(at, admitted(key));
-            shown.then(|| RefusedClient {
+            let (last, is_recent) = (at.saturating_sub(client.last), refused.long > 0);
+            let asked = || client.request_rate(at, admitted(key));
+            is_recent.then(|| RefusedClient {
                 name: client.name.clone(),
                 refused,
                 last,
@@ -145,9 +146,9 @@ impl Refusals {
         RefusedClients { clients: clients.collect(), all: record.all.sum(at) }
     }
 
-    /// Refusals that found the record busy, a moment ago: another one was under way.
+    /// Returns and resets the number of rejections that found the lock held.
     fn take_missed(&self) -> u32 {
-        // Read first: mostly there are none, and a swap takes the cache line from others.
+        // The count is usually zero, and a load avoids taking the cache line from other cores.
         match self.missed.load(Ordering::Relaxed) {
             0 => 0,
             _ => self.missed.swap(0, Ordering::Relaxed),
@@ -168,40 +169,41 @@ impl Counts {
 
     fn add(&mut self, at: Duration, refusals: u32) {
         self.short.add(second(at), refusals);
-        self.long.add(second(at) / LONG.1, refusals);
+        self.long.add(second(at) / LONG_WINDOW.1, refusals);
     }
 
     fn sum(&self, at: Duration) -> RefusedCounts {
         RefusedCounts {
             short: self.short.sum(second(at)),
-            long: self.long.sum(second(at) / LONG.1),
+            long: self.long.sum(second(at) / LONG_WINDOW.1),
         }
     }
 }
 
 impl Client {
     fn new(name: ClientName, at: Duration, admitted: Option<u64>) -> Self {
-        let mark = Mark { at, refused: 0, admitted };
-        Client { name, counts: Counts::new(), last: at, refused: 0, marks: [mark; 2] }
+        let checkpoint = Checkpoint { at, refused: 0, admitted };
+        Client { name, counts: Counts::new(), last: at, refused: 0, checkpoints: [checkpoint; 2] }
     }
 
-    fn refused(&mut self, at: Duration, admitted: &dyn Fn() -> Option<u64>) {
-        let newest = self.marks[1];
-        if at.saturating_sub(newest.at).as_secs_f64() >= ASKED_OVER {
-            self.marks = [newest, Mark { at, refused: self.refused, admitted: admitted() }];
+    fn record_rejection(&mut self, at: Duration, admitted: &dyn Fn() -> Option<u64>) {
+        let newest = self.checkpoints[1];
+        if at.saturating_sub(newest.at).as_secs_f64() >= RATE_WINDOW {
+            self.checkpoints =
+                [newest, Checkpoint { at, refused: self.refused, admitted: admitted() }];
         }
         self.counts.add(at, 1);
         (self.last, self.refused) = (at, self.refused + 1);
     }
 
-    /// What it asks for per second, given what was `admitted` of it by now.
-    fn asked(&self, at: Duration, admitted: Option<u64>) -> Option<f64> {
-        if at.saturating_sub(self.last).as_secs_f64() >= ASKED_OVER {
+    /// Returns the client's requests per second, given its current `admitted` count.
+    fn request_rate(&self, at: Duration, admitted: Option<u64>) -> Option<f64> {
+        if at.saturating_sub(self.last).as_secs_f64() >= RATE_WINDOW {
             return None;
         }
-        let [older, newer] = self.marks;
-        // Behind a pause the mean would say nothing about now.
-        let paused = newer.at.saturating_sub(older.at).as_secs_f64() >= 2.0 * ASKED_OVER;
+        let [older, newer] = self.checkpoints;
+        // After a pause, an average that includes the pause would be misleading.
+        let paused = newer.at.saturating_sub(older.at).as_secs_f64() >= 2.0 * RATE_WINDOW;
         let since = if paused { newer } else { older };
         let admitted = admitted?.checked_sub(since.admitted?)?;
         let seconds = at.saturating_sub(since.at).as_secs_f64().max(1.0);

@@ -1,4 +1,4 @@
-//! The name of a client that was refused, as people may see it.
+//! The display name of a rejected client, with credentials masked.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -8,44 +8,45 @@ use ipnet::IpNet;
 use crate::base::secrecy::{looks_secret, names_subject};
 use crate::base::text::printable;
 
-/// Characters of a name that are kept.
-const LONGEST: usize = 64;
-/// Characters of a secret that are shown, and how long it must be for that.
+/// Maximum number of characters kept.
+const MAX_CHARS: usize = 64;
+/// The number of leading characters shown of a secret, and the minimum length for showing any.
 const HINT: (usize, usize) = (4, 16);
 
-/// What a client is known by.
+/// The name by which a limit identifies a client.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum ClientName {
-    /// Its address, or the network that counts together.
+    /// An IP address, or the network that is limited as one client.
     Address(IpNet),
-    /// The identity that its certificate holds.
+    /// The identity in the client's certificate.
     Identity(Box<str>),
-    /// The value of the header that requests count by, or what may be shown of it.
+    /// The value of the header that the limit is keyed by.
     Header {
-        /// The header.
+        /// The header name.
         name: Box<str>,
-        /// The value: whole where the header only says who somebody is, else its beginning and a
-        /// fingerprint, which is the same on every node.
+        /// The complete value if it is not a credential. Otherwise, a short prefix and a
+        /// fingerprint that is the same on every node.
         value: Box<str>,
     },
 }
 
 impl ClientName {
-    /// `address` is cut to its `prefix` already, where it is IPv6.
+    /// An IPv6 `address` must already be masked to `prefix` bits.
     pub(in crate::traffic) fn address(address: IpAddr, prefix: u8) -> Self {
         let prefix = if address.is_ipv4() { 32 } else { prefix.min(128) };
         ClientName::Address(IpNet::new(address, prefix).unwrap_or_else(|_| address.into()))
     }
 
     pub(in crate::traffic) fn identity(name: &str) -> Self {
-        ClientName::Identity(printable(name, LONGEST).into())
+        ClientName::Identity(printable(name, MAX_CHARS).into())
     }
 
-    /// The `value` of the header `name`, hashed as `key`; `None`: only its hash is known.
+    /// Creates the name for header `name`, whose `value` hashes to `key`. `value` is `None` if only
+    /// the hash is known.
     pub(in crate::traffic) fn header(name: &str, value: Option<&[u8]>, key: u64) -> Self {
         let text = value.map(String::from_utf8_lossy).unwrap_or_default();
         let value = if !text.is_empty() && names_subject(name) && !looks_secret(&text) {
-            printable(&text, LONGEST)
+            printable(&text, MAX_CHARS)
         } else {
             let hint = if text.chars().count() >= HINT.1 { HINT.0 } else { 0 };
             let hint: String = text.chars().take(hint).collect();
@@ -55,7 +56,7 @@ impl ClientName {
         ClientName::Header { name: name.into(), value: value.into() }
     }
 
-    /// What kind of name it is: `address`, `identity`, or the header.
+    /// Returns `address`, `identity` or the header name.
     pub fn kind(&self) -> &str {
         match self {
             ClientName::Address(_) => "address",
@@ -87,29 +88,29 @@ mod tests {
     }
 
     #[test]
-    fn a_network_is_shown_as_one_and_an_address_as_itself() {
+    fn prefix_length_is_shown_only_for_networks() {
         let name = |text: &str| ClientName::address(text.parse().unwrap(), 64).to_string();
         assert_eq!(name("192.0.2.7"), "192.0.2.7");
         assert_eq!(name("2001:db8:1:2::"), "2001:db8:1:2::/64");
     }
 
     #[test]
-    fn a_key_that_proves_something_is_never_shown_whole() {
+    fn credentials_are_masked() {
         assert_eq!(header("x-tenant", "acme"), "acme");
         assert_eq!(header("x-api-key", "sk_live_4eC39HqLyjWDarjtT1zdp7dc"), "sk_l…#12345678");
         assert_eq!(header("x-api-key", "geheim"), "#12345678");
         assert_eq!(header("authorization", "Basic dXNlcjpwYXNz"), "Basi…#12345678");
-        // Nobody knows what it is, or it is another thing than its name says.
+        // Mask unrecognized headers, and values that look secret despite the header's name.
         assert_eq!(header("x-id", "42"), "#12345678");
         assert_eq!(header("x-user", "sk_live_4eC39HqLyjWDarjtT1zdp7dc"), "sk_l…#12345678");
         assert_eq!(ClientName::header("x-tenant", None, 1 << 32).to_string(), "#00000001");
     }
 
     #[test]
-    fn what_a_client_wrote_stays_text() {
+    fn client_input_is_escaped_and_truncated() {
         assert_eq!(header("x-tenant", "a\x1b[2Jb"), "a\\u{1b}[2Jb");
         let long = header("x-tenant", &"a b ".repeat(500));
-        assert_eq!(long.chars().count(), LONGEST + 1);
+        assert_eq!(long.chars().count(), MAX_CHARS + 1);
         assert_eq!(ClientName::identity("a\nb").to_string(), "a\\u{a}b");
     }
 }

@@ -1,10 +1,10 @@
-//! A count of what happened lately, in slots of equal length that are reused in turn.
+//! A sliding-window counter backed by a ring of equal time slots.
 
-/// What happened in the last `SLOTS` slots; older events drop out slot by slot.
+/// Counts the events in the last `SLOTS` slots.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Recent<const SLOTS: usize> {
     counts: [u32; SLOTS],
-    /// The number of the newest slot, counted from the beginning of time.
+    /// The absolute number of the newest slot.
     newest: u32,
 }
 
@@ -13,26 +13,26 @@ impl<const SLOTS: usize> Recent<SLOTS> {
         Recent { counts: [0; SLOTS], newest: 0 }
     }
 
-    /// Adds `events` in slot `now`. Those of a slot before count in the newest: threads read the clock
-    /// a moment before they come.
+    /// Adds `events` to slot `now`. Events for an earlier slot go into the newest one, because
+    /// threads read the clock shortly before they take the lock.
     pub(super) fn add(&mut self, now: u32, events: u32) {
         if now > self.newest {
             let passed = (now - self.newest).min(SLOTS as u32);
-            // Behind a long silence that is all of them.
+            // Clear the slots that have elapsed, which after a long pause is all of them.
             (now - passed + 1..=now).for_each(|slot| self.counts[slot as usize % SLOTS] = 0);
             self.newest = now;
         }
-        let place = self.place(self.newest);
-        self.counts[place] = self.counts[place].saturating_add(events);
+        let index = self.index(self.newest);
+        self.counts[index] = self.counts[index].saturating_add(events);
     }
 
-    /// The events of the last `SLOTS` slots, `now` being the last of them.
+    /// Returns the number of events in the `SLOTS` slots that end with `now`.
     pub(super) fn sum(&self, now: u32) -> u64 {
         let oldest = now.max(self.newest).saturating_sub(SLOTS as u32 - 1);
-        (oldest..=self.newest).map(|slot| u64::from(self.counts[self.place(slot)])).sum()
+        (oldest..=self.newest).map(|slot| u64::from(self.counts[self.index(slot)])).sum()
     }
 
-    fn place(&self, slot: u32) -> usize {
+    fn index(&self, slot: u32) -> usize {
         slot as usize % SLOTS
     }
 }
@@ -45,7 +45,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_counts_what_a_list_of_all_events_would(
+        fn sum_matches_a_list_of_all_events(
             steps in proptest::collection::vec(0_u32..7, 0..60),
             later in 0_u32..9,
         ) {

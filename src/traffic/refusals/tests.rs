@@ -16,13 +16,13 @@ fn client(clients: &RefusedClients, name: &str) -> Option<RefusedClient> {
 }
 
 #[test]
-fn a_client_is_shown_with_what_it_was_refused_lately_and_goes_after_five_minutes() {
-    let (refusals, begin) = (Refusals::default(), Instant::now());
-    assert_eq!(refusals.clients(begin, |_| None), RefusedClients::default());
+fn rejections_are_reported_and_expire_after_five_minutes() {
+    let (refusals, start) = (Refusals::default(), Instant::now());
+    assert_eq!(refusals.clients(start, |_| None), RefusedClients::default());
     for n in 0..100_u32 {
-        refuse(&refusals, 1, None, begin + n * 200 * MS);
+        refuse(&refusals, 1, None, start + n * 200 * MS);
     }
-    let shown = |after: u32| refusals.clients(begin + after * 1000 * MS, |_| None);
+    let shown = |after: u32| refusals.clients(start + after * 1000 * MS, |_| None);
     let now = client(&shown(19), "192.0.2.1").unwrap();
     assert_eq!(now.refused, RefusedCounts { short: 50, long: 100 });
     assert_eq!(shown(19).all, now.refused);
@@ -32,13 +32,13 @@ fn a_client_is_shown_with_what_it_was_refused_lately_and_goes_after_five_minutes
 }
 
 #[test]
-fn what_a_client_asks_for_is_what_was_admitted_and_refused_of_it() {
-    let (refusals, begin) = (Refusals::default(), Instant::now());
+fn request_rate_includes_admitted_and_rejected_requests() {
+    let (refusals, start) = (Refusals::default(), Instant::now());
     let admitted = Cell::new(7000);
-    // Fifty a second, of which ten are let in.
-    let mut now = begin;
+    // 50 requests per second, of which 10 are admitted.
+    let mut now = start;
     for n in 0..50 * 25 {
-        now = begin + n * 20 * MS;
+        now = start + n * 20 * MS;
         match n % 5 {
             0 => admitted.set(admitted.get() + 1),
             _ => refuse(&refusals, 1, Some(admitted.get()), now),
@@ -50,7 +50,7 @@ fn what_a_client_asks_for_is_what_was_admitted_and_refused_of_it() {
     };
     assert!((asked(now).unwrap() - 50.0).abs() < 1.0, "{:?}", asked(now));
     assert_eq!(asked(now + 10_000 * MS), None, "it has gone");
-    // It comes back: the pause between does not count.
+    // When the client returns, the pause is excluded from its rate.
     now += 100_000 * MS;
     for n in 0..40 {
         refuse(&refusals, 1, Some(admitted.get()), now + n * 25 * MS);
@@ -62,7 +62,7 @@ fn what_a_client_asks_for_is_what_was_admitted_and_refused_of_it() {
 }
 
 #[test]
-fn refusals_without_a_name_are_counted_all_the_same() {
+fn contended_rejections_count_toward_the_totals() {
     let (refusals, now) = (Refusals::default(), Instant::now());
     refuse(&refusals, 1, None, now);
     {

@@ -1,6 +1,6 @@
-//! [`MaybeTlsStream`] by the runtime's own traits, for what is written against them. The relay does
-//! without: they know neither of a shared buffer nor of an end that may be forged. Over TLS both
-//! halves are to be polled by one task, for reading may write as well.
+//! Tokio's I/O traits for [`MaybeTlsStream`]. The relay does not use them, because they support
+//! neither a shared buffer nor truncation detection. With TLS, one task must poll both directions,
+//! because a read may also write.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -13,7 +13,7 @@ use crate::net::tls::WHOLE_RECORD;
 
 use super::{MaybeTlsStream, RelayIo, TlsStream};
 
-/// Over TLS an end without a close_notify is an `UnexpectedEof`.
+/// With TLS, EOF without close_notify is reported as `UnexpectedEof`.
 impl AsyncRead for MaybeTlsStream {
     fn poll_read(
         self: Pin<&mut Self>,
@@ -22,12 +22,12 @@ impl AsyncRead for MaybeTlsStream {
     ) -> Poll<io::Result<()>> {
         match self.get_mut() {
             MaybeTlsStream::Bare(stream) => Pin::new(stream).poll_read(cx, buf),
-            MaybeTlsStream::Sealed(sealed) => sealed.poll_fill(cx, buf),
+            MaybeTlsStream::Sealed(tls) => tls.poll_fill(cx, buf),
         }
     }
 }
 
-/// Over TLS bytes may wait in the session until they are flushed.
+/// With TLS, written data may be buffered until it is flushed.
 impl AsyncWrite for MaybeTlsStream {
     fn poll_write(
         self: Pin<&mut Self>,
@@ -47,9 +47,9 @@ impl AsyncWrite for MaybeTlsStream {
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             MaybeTlsStream::Bare(stream) => Pin::new(stream).poll_write_vectored(cx, parts),
-            sealed => {
+            tls => {
                 let first = parts.iter().find(|part| !part.is_empty());
-                Pin::new(sealed).poll_write(cx, first.map_or(&[], |part| part))
+                Pin::new(tls).poll_write(cx, first.map_or(&[], |part| part))
             }
         }
     }
@@ -68,21 +68,21 @@ impl AsyncWrite for MaybeTlsStream {
 }
 
 impl TlsStream {
-    /// Reads what fits into `buf`, which may be shorter than a record: the session keeps the rest.
+    /// Fills `buf`, which may be smaller than a record. The session keeps the remainder.
     fn poll_fill(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let room = buf.remaining();
-        if room == 0 {
+        let capacity = buf.remaining();
+        if capacity == 0 {
             return Poll::Ready(Ok(()));
         }
         let TlsStream { stream, session } = self;
-        let read = if room >= WHOLE_RECORD {
-            let read = ready!(session.poll_read(cx, stream, buf.initialize_unfilled(), room))?;
+        let read = if capacity >= WHOLE_RECORD {
+            let read = ready!(session.poll_read(cx, stream, buf.initialize_unfilled(), capacity))?;
             buf.advance(read);
             read
         } else {
             ready!(with_shared_buffer(|shared| {
-                let read = ready!(session.poll_read(cx, stream, shared, room))?;
-                let taken = read.min(room);
+                let read = ready!(session.poll_read(cx, stream, shared, capacity))?;
+                let taken = read.min(capacity);
                 buf.put_slice(&shared[..taken]);
                 session.put_back(&shared[taken..read]);
                 Poll::Ready(io::Result::Ok(read))

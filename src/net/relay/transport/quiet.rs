@@ -1,7 +1,7 @@
-//! Whether a peer that is to speak only when asked has kept to that, and is still there.
+//! Checks whether an idle backend connection is safe to reuse.
 //!
-//! An idle connection to a backend may have been closed by it, and whatever it says unasked would
-//! be taken for the answer to the next question.
+//! The backend may have closed it, and any unsolicited data would be mistaken for the response to
+//! the next request.
 
 use std::io;
 use std::mem::MaybeUninit;
@@ -16,71 +16,72 @@ use crate::net::relay::buffer::with_shared_buffer;
 use super::{MaybeTlsStream, TlsStream};
 
 impl MaybeTlsStream {
-    /// Whether the peer has neither ended, nor broken the connection, nor said anything that was
-    /// not read. What a TLS session says for itself, such as its tickets, is read and no talk.
+    /// Whether the connection is open and has no unread data. TLS control messages, such as session
+    /// tickets, are consumed and ignored.
     ///
-    /// Without `ask_kernel` this goes by what the runtime saw when it last looked at its sockets,
-    /// and costs no system call while nothing came; with it, one. Who waits to read the stream has
-    /// to poll it again.
-    pub(crate) fn is_quiet(&mut self, ask_kernel: bool) -> bool {
+    /// With `query_kernel`, this makes one system call. Otherwise it relies on the runtime's last
+    /// readiness state, which is free on an idle connection. A task that is waiting to read must
+    /// poll the stream again afterwards.
+    pub(crate) fn is_quiet(&mut self, query_kernel: bool) -> bool {
         match self {
-            MaybeTlsStream::Bare(stream) => is_silent(stream, ask_kernel),
-            MaybeTlsStream::Sealed(sealed) => sealed.is_quiet(ask_kernel),
+            MaybeTlsStream::Bare(stream) => has_no_input(stream, query_kernel),
+            MaybeTlsStream::Sealed(tls) => tls.is_quiet(query_kernel),
         }
     }
 
-    /// Whether the peer has said anything that was not read. Asks the kernel, for it may have spoken
-    /// as soon as it was connected to. Who waits to read the stream has to poll it again.
+    /// Whether the peer has sent unread data. This queries the kernel, because a peer may send
+    /// immediately after connecting. A task that is waiting to read must poll the stream again
+    /// afterwards.
     pub(crate) fn has_spoken(&mut self) -> bool {
         match self {
             MaybeTlsStream::Bare(stream) => {
                 matches!(SockRef::from(&*stream).peek(&mut [MaybeUninit::uninit()]), Ok(1..))
             }
-            // Half a record is most often one of the session's own.
-            MaybeTlsStream::Sealed(sealed) => sealed.read_records() == Records::Spoken,
+            // A partial record is usually a TLS control message, so it does not count.
+            MaybeTlsStream::Sealed(tls) => tls.read_records() == Records::Data,
         }
     }
 }
 
-/// What a session's peer has sent.
+/// The result of reading the pending TLS records.
 #[derive(PartialEq, Eq)]
 enum Records {
-    /// Nothing, or what the session had for itself.
-    Silent,
-    /// Bytes, which are still to be read.
-    Spoken,
-    /// An end, or what breaks the session.
-    Ended,
+    /// No records, or only control messages.
+    NoData,
+    /// Application data, which remains unread.
+    Data,
+    /// EOF or an error.
+    Closed,
 }
 
 impl TlsStream {
-    fn is_quiet(&mut self, ask_kernel: bool) -> bool {
-        if !is_silent(&self.stream, ask_kernel) && self.read_records() != Records::Silent {
+    fn is_quiet(&mut self, query_kernel: bool) -> bool {
+        if !has_no_input(&self.stream, query_kernel) && self.read_records() != Records::NoData {
             return false;
         }
-        // Half a record may be the beginning of anything. And what the runtime has not seen yet was
-        // not read.
-        self.session.is_at_rest() && is_silent(&self.stream, ask_kernel)
+        // A partial record could be application data. The second check catches data that the
+        // runtime has not seen yet.
+        self.session.is_at_rest() && has_no_input(&self.stream, query_kernel)
     }
 
-    /// Reads what has come.
+    /// Processes the records that have arrived, without blocking.
     fn read_records(&mut self) -> Records {
         let TlsStream { stream, session } = self;
         let mut cx = Context::from_waker(Waker::noop());
         with_shared_buffer(|shared| match session.poll_read(&mut cx, stream, shared, usize::MAX) {
-            Poll::Pending => Records::Silent,
+            Poll::Pending => Records::NoData,
             Poll::Ready(Ok(read @ 1..)) => {
                 session.put_back(&shared[..read]);
-                Records::Spoken
+                Records::Data
             }
-            Poll::Ready(_) => Records::Ended,
+            Poll::Ready(_) => Records::Closed,
         })
     }
 }
 
-/// Whether there is nothing to be read from `socket`, neither bytes nor an end nor an error.
-fn is_silent(socket: &TcpStream, ask_kernel: bool) -> bool {
+/// Whether `socket` has no pending data, EOF or error.
+fn has_no_input(socket: &TcpStream, query_kernel: bool) -> bool {
     let peek = || SockRef::from(socket).peek(&mut [MaybeUninit::uninit()]);
-    let peeked = if ask_kernel { peek() } else { socket.try_io(Interest::READABLE, peek) };
+    let peeked = if query_kernel { peek() } else { socket.try_io(Interest::READABLE, peek) };
     matches!(peeked, Err(error) if error.kind() == io::ErrorKind::WouldBlock)
 }

@@ -8,11 +8,11 @@ use tokio::time::timeout;
 use super::*;
 use crate::net::relay::test_streams::{Over, bytes, streams};
 
-const SOON: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const ALL: [Over; 3] = [Over::Tcp, Over::Tls, Over::TlsWithTickets];
 
 #[tokio::test]
-async fn what_is_written_by_the_runtime_s_traits_is_read_by_them_in_pieces_of_any_size() {
+async fn async_read_and_write_work_with_any_buffer_size() {
     for over in ALL {
         let (mut near, mut far) = streams(over).await;
         let sent = bytes(700_000, 3);
@@ -31,84 +31,84 @@ async fn what_is_written_by_the_runtime_s_traits_is_read_by_them_in_pieces_of_an
             }
             unreachable!("a cycle has no end")
         };
-        let ((), got) = timeout(SOON, async { tokio::join!(write, read) }).await.unwrap();
+        let ((), got) = timeout(TIMEOUT, async { tokio::join!(write, read) }).await.unwrap();
         assert!(got == sent, "{over:?}: {} bytes came", got.len());
-        // The other half is still open.
+        // The other direction is still open.
         far.write_all(b"answer").await.unwrap();
         far.flush().await.unwrap();
         let mut answer = [0; 6];
-        timeout(SOON, near.read_exact(&mut answer)).await.unwrap().unwrap();
+        timeout(TIMEOUT, near.read_exact(&mut answer)).await.unwrap().unwrap();
         assert_eq!(&answer, b"answer");
     }
 }
 
 #[tokio::test]
-async fn several_parts_are_written_in_their_order() {
+async fn vectored_writes_preserve_order() {
     for over in ALL {
         let (mut near, mut far) = streams(over).await;
         let parts = [IoSlice::new(b""), IoSlice::new(b"one"), IoSlice::new(b"two")];
         let taken = near.write_vectored(&parts).await.unwrap();
         near.flush().await.unwrap();
         let mut got = vec![0; taken];
-        timeout(SOON, far.read_exact(&mut got)).await.unwrap().unwrap();
+        timeout(TIMEOUT, far.read_exact(&mut got)).await.unwrap().unwrap();
         assert!(taken >= 3 && b"onetwo".starts_with(&got), "{over:?}: {got:?}");
     }
 }
 
 #[tokio::test]
-async fn over_tls_an_end_that_anybody_could_have_made_is_an_error() {
+async fn tls_eof_without_close_notify_is_an_error() {
     let (mut near, mut far) = streams(Over::Tls).await;
     near.write_all(b"half").await.unwrap();
     near.into_socket().shutdown().await.unwrap();
     let mut got = Vec::new();
-    let read = timeout(SOON, far.read_to_end(&mut got)).await.unwrap();
+    let read = timeout(TIMEOUT, far.read_to_end(&mut got)).await.unwrap();
     assert_eq!((&got[..], read.unwrap_err().kind()), (&b"half"[..], ErrorKind::UnexpectedEof));
 }
 
 #[tokio::test]
-async fn a_peer_that_says_nothing_is_quiet_as_long_as_it_is_there() {
+async fn connection_is_quiet_until_data_or_eof_arrives() {
     for over in ALL {
-        for ask_kernel in [true, false] {
+        for query_kernel in [true, false] {
             let (mut near, mut far) = streams(over).await;
             if over == Over::TlsWithTickets {
                 near.socket().readable().await.unwrap();
             }
-            assert!(near.is_quiet(ask_kernel), "{over:?}");
+            assert!(near.is_quiet(query_kernel), "{over:?}");
             far.write_all(b"unasked").await.unwrap();
             near.socket().readable().await.unwrap();
-            assert!(!near.is_quiet(ask_kernel), "{over:?}: talks out of turn");
-            assert!(!near.is_quiet(ask_kernel), "{over:?}: forgotten");
-            let mut said = [0; 7];
-            timeout(SOON, near.read_exact(&mut said)).await.unwrap().unwrap();
-            assert_eq!(&said, b"unasked", "{over:?}: not there any more");
-            assert!(near.is_quiet(ask_kernel), "{over:?}: all is read");
+            assert!(!near.is_quiet(query_kernel), "{over:?}: talks out of turn");
+            assert!(!near.is_quiet(query_kernel), "{over:?}: forgotten");
+            let mut received = [0; 7];
+            timeout(TIMEOUT, near.read_exact(&mut received)).await.unwrap().unwrap();
+            assert_eq!(&received, b"unasked", "{over:?}: not there any more");
+            assert!(near.is_quiet(query_kernel), "{over:?}: all is read");
             far.shutdown().await.unwrap();
             near.socket().readable().await.unwrap();
-            assert!(!near.is_quiet(ask_kernel), "{over:?}: has ended");
+            assert!(!near.is_quiet(query_kernel), "{over:?}: has ended");
         }
     }
 }
 
 #[tokio::test]
-async fn a_peer_that_reset_the_connection_is_not_quiet() {
+async fn reset_connection_is_not_quiet() {
     for over in [Over::Tcp, Over::Tls] {
-        for ask_kernel in [true, false] {
+        for query_kernel in [true, false] {
             let (mut near, far) = streams(over).await;
             SockRef::from(far.socket()).set_linger(Some(Duration::ZERO)).unwrap();
             drop(far);
             near.socket().readable().await.unwrap();
-            assert!(!near.is_quiet(ask_kernel), "{over:?}");
+            assert!(!near.is_quiet(query_kernel), "{over:?}");
         }
     }
 }
 
-/// A server may send tickets at any time after its handshake, and most do so right behind it.
+/// A server may send tickets at any time, and usually does so right after the handshake.
 #[tokio::test]
-async fn tickets_are_no_talk_but_a_record_of_which_only_half_is_here_may_be() {
-    for ask_kernel in [true, false] {
+async fn tickets_are_quiet_but_a_partial_record_is_not() {
+    for query_kernel in [true, false] {
         let (mut near, mut far) = streams(Over::TlsWithTickets).await;
         near.socket().readable().await.unwrap();
-        assert!(near.is_quiet(ask_kernel), "tickets are taken for an answer");
+        assert!(near.is_quiet(query_kernel), "tickets are taken for an answer");
         let mut rest = [0; 1];
         let unread = near.socket().try_read(&mut rest);
         assert_eq!(unread.unwrap_err().kind(), ErrorKind::WouldBlock, "tickets are left unread");
@@ -116,6 +116,6 @@ async fn tickets_are_no_talk_but_a_record_of_which_only_half_is_here_may_be() {
         let MaybeTlsStream::Sealed(sealed) = &mut far else { panic!("no TLS") };
         sealed.stream.write_all(&[23, 3, 3, 0, 40, 1, 2, 3]).await.unwrap();
         near.socket().readable().await.unwrap();
-        assert!(!near.is_quiet(ask_kernel), "half a record is taken for nothing");
+        assert!(!near.is_quiet(query_kernel), "half a record is taken for nothing");
     }
 }

@@ -1,8 +1,8 @@
-//! Files of certificates, keys and revocation lists as people save them: PEM joined without a newline
-//! between, with a byte order mark, in UTF-16, or DER.
+//! A tolerant parser for certificate, key and CRL files. It accepts DER, and PEM that has byte
+//! order marks, is encoded in UTF-16, or was concatenated without newlines.
 //!
-//! A reader that goes line by line passes over what it does not know, and an authority is missing
-//! without a word. Here every block counts, or is a fault.
+//! A line-based parser skips blocks that it does not recognize, which can silently drop a CA. This
+//! parser reports malformed and unknown blocks as errors.
 
 use std::borrow::Cow;
 
@@ -15,15 +15,15 @@ const BEGIN: &[u8] = b"-----BEGIN ";
 const END: &[u8] = b"-----END ";
 const DASHES: &[u8] = b"-----";
 
-/// Why a file is not as it should be, and how to mend it.
+/// A parse error with a hint on how to fix it.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct PemFault {
+pub(super) struct PemError {
     pub(super) what: String,
-    pub(super) remedy: &'static str,
+    pub(super) hint: &'static str,
 }
 
-/// What the file holds of that for which it was named, each in DER.
-pub(super) fn read(bytes: &[u8], which: FileRole) -> Result<Vec<Vec<u8>>, PemFault> {
+/// Returns the DER encoding of every item in the file that is relevant to `role`.
+pub(super) fn read(bytes: &[u8], role: FileRole) -> Result<Vec<Vec<u8>>, PemError> {
     let text = text(bytes);
     if is_der(bytes) {
         return Ok(vec![bytes.to_vec()]);
@@ -31,20 +31,20 @@ pub(super) fn read(bytes: &[u8], which: FileRole) -> Result<Vec<Vec<u8>>, PemFau
     let mut wanted = Vec::new();
     let mut rest = &*text;
     while let Some(block) = next_block(&mut rest)? {
-        if counts(block.label, which)? {
+        if is_relevant(block.label, role)? {
             wanted.push(block.der()?);
         }
     }
     Ok(wanted)
 }
 
-/// Whether the file holds a private key, of whatever kind.
+/// Whether the file contains a private key of any type.
 pub(super) fn has_key(bytes: &[u8]) -> bool {
     find(&text(bytes), b"PRIVATE KEY-----").is_some()
 }
 
-/// Whether it is a sequence, as all of them are. A long one is it by its length already, which no
-/// text has, so that what is broken in it is found by who reads it.
+/// Whether the file is a DER sequence. A long-form length is enough evidence, since it does not
+/// occur in text. A corrupt DER file therefore reaches the DER parser, which reports the error.
 fn is_der(bytes: &[u8]) -> bool {
     matches!(bytes, [0x30, length, ..] if !length.is_ascii()) || AnyRef::from_der(bytes).is_ok()
 }
@@ -70,40 +70,40 @@ struct Block<'a> {
     body: &'a [u8],
 }
 
-/// The next block, which is taken off `text`.
-fn next_block<'a>(text: &mut &'a [u8]) -> Result<Option<Block<'a>>, PemFault> {
+/// Removes the next PEM block from `text` and returns it.
+fn next_block<'a>(text: &mut &'a [u8]) -> Result<Option<Block<'a>>, PemError> {
     let begin = find(text, BEGIN);
     if find(&text[..begin.unwrap_or(text.len())], END).is_some() {
-        return Err(torn("an END line has no BEGIN"));
+        return Err(invalid_pem("an END line has no BEGIN"));
     }
     let Some(begin) = begin else { return Ok(None) };
     let rest = &text[begin + BEGIN.len()..];
     let label = find(rest, DASHES).and_then(|end| std::str::from_utf8(&rest[..end]).ok());
     let label = label.filter(|label| !label.contains(['\r', '\n']));
-    let Some(label) = label else { return Err(torn("a BEGIN line is malformed")) };
+    let Some(label) = label else { return Err(invalid_pem("a BEGIN line is malformed")) };
     let rest = &rest[label.len() + DASHES.len()..];
     let end = [END, label.as_bytes(), DASHES].concat();
     let body = find(rest, &end).map(|end| &rest[..end]);
     let Some(body) = body.filter(|body| find(body, BEGIN).is_none()) else {
-        return Err(torn("a BEGIN line has no END"));
+        return Err(invalid_pem("a BEGIN line has no END"));
     };
     *text = &rest[body.len() + end.len()..];
     Ok(Some(Block { label, body }))
 }
 
 impl Block<'_> {
-    fn der(&self) -> Result<Vec<u8>, PemFault> {
-        // As the library wants it, which decodes keys in constant time.
+    fn der(&self) -> Result<Vec<u8>, PemError> {
+        // Rebuild a canonical block for rustls, whose decoder runs in constant time for keys.
         let label = if self.label.ends_with("KEY") { "PRIVATE KEY" } else { "CERTIFICATE" };
         let body: Vec<u8> =
             self.body.iter().copied().filter(|byte| !byte.is_ascii_whitespace()).collect();
-        let head = format!("-----BEGIN {label}-----\n");
-        let foot = format!("\n-----END {label}-----\n");
-        let whole = [head.as_bytes(), &body, foot.as_bytes()].concat();
-        let (_, mut der) = <(SectionKind, Vec<u8>)>::from_pem_slice(&whole)
-            .map_err(|error| torn(&error.to_string()))?;
+        let header = format!("-----BEGIN {label}-----\n");
+        let footer = format!("\n-----END {label}-----\n");
+        let canonical = [header.as_bytes(), &body, footer.as_bytes()].concat();
+        let (_, mut der) = <(SectionKind, Vec<u8>)>::from_pem_slice(&canonical)
+            .map_err(|error| invalid_pem(&error.to_string()))?;
         if self.label == "TRUSTED CERTIFICATE" {
-            // OpenSSL puts behind the certificate what it is trusted for.
+            // OpenSSL appends trust settings to the certificate.
             let rest = AnyRef::from_der_partial(&der).map_or(0, |(_, rest)| rest.len());
             der.truncate(der.len() - rest);
         }
@@ -111,32 +111,32 @@ impl Block<'_> {
     }
 }
 
-/// Whether a block is what the file was named for. Keys, parameters and requests may stand beside
-/// it: many keep them in one file.
-fn counts(label: &str, which: FileRole) -> Result<bool, PemFault> {
-    let certificates = matches!(which, FileRole::Cert | FileRole::Ca);
+/// Whether a block with this label is relevant to `role`. Keys, parameters and signing requests are
+/// skipped, because they are often kept in the same file.
+fn is_relevant(label: &str, role: FileRole) -> Result<bool, PemError> {
+    let certificates = matches!(role, FileRole::Cert | FileRole::Ca);
     match label {
         "CERTIFICATE" | "X509 CERTIFICATE" | "TRUSTED CERTIFICATE" => Ok(certificates),
-        "PRIVATE KEY" | "RSA PRIVATE KEY" | "EC PRIVATE KEY" => Ok(which == FileRole::Key),
-        "X509 CRL" if which == FileRole::Ca => Err(PemFault {
+        "PRIVATE KEY" | "RSA PRIVATE KEY" | "EC PRIVATE KEY" => Ok(role == FileRole::Key),
+        "X509 CRL" if role == FileRole::Ca => Err(PemError {
             what: "contains a revocation list, which would be ignored in a CA file".to_owned(),
-            remedy: "move it to a separate file, and specify that file as the CRL",
+            hint: "move it to a separate file, and specify that file as the CRL",
         }),
-        "X509 CRL" => Ok(which == FileRole::Crl),
+        "X509 CRL" => Ok(role == FileRole::Crl),
         other if other.ends_with("KEY") || other.ends_with("PARAMETERS") => Ok(false),
         other if other.ends_with("CERTIFICATE REQUEST") => Ok(false),
-        other => Err(PemFault {
+        other => Err(PemError {
             what: format!("contains an unsupported PEM block `{other}`"),
-            remedy: "remove the block, or extract its certificates; for PKCS#7, use \
+            hint: "remove the block, or extract its certificates; for PKCS#7, use \
                      `openssl pkcs7 -print_certs`",
         }),
     }
 }
 
-fn torn(why: &str) -> PemFault {
-    PemFault {
+fn invalid_pem(why: &str) -> PemError {
+    PemError {
         what: format!("is not a valid PEM file: {why}"),
-        remedy: "copy the complete file again",
+        hint: "copy the complete file again",
     }
 }
 
@@ -148,7 +148,7 @@ fn find(text: &[u8], wanted: &[u8]) -> Option<usize> {
 mod tests {
     use super::*;
 
-    /// What stands for a certificate: a sequence of one number.
+    /// A stand-in for a certificate: a sequence with one integer.
     fn der(number: u8) -> Vec<u8> {
         vec![0x30, 0x03, 0x02, 0x01, number]
     }
@@ -157,11 +157,11 @@ mod tests {
     const TWO: &str = "-----BEGIN CERTIFICATE-----\r\nMAMCAQI=\r\n-----END CERTIFICATE-----\r\n";
 
     fn certificates(text: &[u8]) -> Vec<Vec<u8>> {
-        read(text, FileRole::Ca).unwrap_or_else(|fault| panic!("{fault:?}"))
+        read(text, FileRole::Ca).unwrap_or_else(|error| panic!("{error:?}"))
     }
 
     #[test]
-    fn every_certificate_counts_however_the_file_was_made() {
+    fn reads_every_certificate_in_any_encoding() {
         let both = [der(1), der(2)];
         let joined = format!("{ONE}{TWO}");
         assert_eq!(certificates(joined.as_bytes()), both, "joined without a newline");
@@ -177,7 +177,7 @@ mod tests {
         assert_eq!(certificates(&der(1)), [der(1)], "DER");
         let x509 = ONE.replace(" CERTIFICATE", " X509 CERTIFICATE");
         assert_eq!(certificates(x509.as_bytes()), [der(1)]);
-        // Behind the certificate: an empty sequence.
+        // The certificate is followed by an empty sequence.
         let trusted =
             "-----BEGIN TRUSTED CERTIFICATE-----\nMAMCAQEwAA==\n-----END TRUSTED CERTIFICATE-----";
         assert_eq!(certificates(trusted.as_bytes()), [der(1)]);
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_that_would_vanish_is_a_fault() {
+    fn malformed_or_unknown_blocks_are_errors() {
         let list = ONE.replace("CERTIFICATE", "X509 CRL");
         for (file, why) in [
             (ONE.replace("-----END", "----END"), "no END"),
@@ -207,8 +207,8 @@ mod tests {
             (ONE.replace("CERTIFICATE", "PKCS7"), "`PKCS7`"),
             (format!("{ONE}\n{list}"), "revocation list"),
         ] {
-            let fault = read(file.as_bytes(), FileRole::Ca).expect_err(&file);
-            assert!(fault.what.contains(why), "{why}: {fault:?}");
+            let error = read(file.as_bytes(), FileRole::Ca).expect_err(&file);
+            assert!(error.what.contains(why), "{why}: {error:?}");
         }
         assert_eq!(read(format!("{ONE}\n{list}").as_bytes(), FileRole::Crl), Ok(vec![der(1)]));
         assert_eq!(read(b"0 s:CN=nothing", FileRole::Ca), Ok(vec![]));

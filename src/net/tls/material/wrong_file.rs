@@ -1,4 +1,4 @@
-//! Errors for a file that contains something other than what its key in the configuration needs.
+//! Errors for a file with the wrong kind of content, such as a key in place of a certificate.
 
 use std::path::Path;
 

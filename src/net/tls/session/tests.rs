@@ -1,4 +1,4 @@
-//! What a session keeps while it works, and that it keeps nothing at rest.
+//! Tests for the buffering of TLS sessions.
 
 use std::sync::Arc;
 
@@ -15,23 +15,23 @@ use crate::net::tls::{
 
 const NAME: &str = "web.example";
 
-/// Two ends of a connection.
+/// Returns both ends of a loopback connection.
 async fn sockets() -> (TcpStream, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let near = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-    (near, listener.accept().await.unwrap().0)
+    let client_socket = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    (client_socket, listener.accept().await.unwrap().0)
 }
 
-/// A client and a server through their handshake, and the sockets of each.
+/// Established client and server sessions with their sockets.
 struct SessionPair {
     client: Box<Session>,
     server: Box<Session>,
-    near: TcpStream,
-    far: TcpStream,
+    client_socket: TcpStream,
+    server_socket: TcpStream,
 }
 
 impl SessionPair {
-    async fn begin() -> SessionPair {
+    async fn establish() -> SessionPair {
         let dir = tempfile::tempdir().unwrap();
         let CertifiedKey { cert, signing_key } =
             generate_simple_self_signed([NAME.to_owned()]).unwrap();
@@ -46,38 +46,45 @@ impl SessionPair {
             min_version: TlsVersion::Tls12,
             alpn: Vec::new(),
         };
-        // No tickets, so that nothing but what a test sends is on its way.
+        // Tickets are disabled, so the only data in flight is what the test sends.
         let terminator = Terminator::new(&plan, TicketKeys::new().ticketer(b"")).unwrap();
         let server_name = Some(NAME.to_owned());
         let plan = OriginatePlan { trust: Trust::Anybody, server_name, certificate: None };
-        let (mut near, mut far) = sockets().await;
-        let endpoint = Endpoint::from(near.peer_addr().unwrap());
+        let (mut client_socket, mut server_socket) = sockets().await;
+        let endpoint = Endpoint::from(client_socket.peer_addr().unwrap());
         let originator = Originator::new(&plan, &endpoint);
-        let (client, server) =
-            tokio::join!(originator.connect(&mut near), terminator.accept(&mut far, Vec::new()));
-        SessionPair { client: client.unwrap(), server: server.unwrap().0, near, far }
+        let (client, server) = tokio::join!(
+            originator.connect(&mut client_socket),
+            terminator.accept(&mut server_socket, Vec::new())
+        );
+        SessionPair {
+            client: client.unwrap(),
+            server: server.unwrap().0,
+            client_socket,
+            server_socket,
+        }
     }
 
-    /// What the client makes of `plain`: records that have not reached the server.
-    async fn sealed(&mut self, plain: &[u8]) -> Vec<u8> {
-        let (mut near, mut far) = sockets().await;
+    /// Encrypts `plain` with the client session, without delivering the records to the server.
+    async fn encrypt(&mut self, plain: &[u8]) -> Vec<u8> {
+        let (mut client_socket, mut server_socket) = sockets().await;
         let mut records = Vec::new();
-        let sealing = async {
-            self.client.write_all(&mut near, plain).await.unwrap();
-            near.shutdown().await.unwrap();
+        let encrypting = async {
+            self.client.write_all(&mut client_socket, plain).await.unwrap();
+            client_socket.shutdown().await.unwrap();
         };
-        tokio::join!(sealing, async { far.read_to_end(&mut records).await.unwrap() });
+        tokio::join!(encrypting, async { server_socket.read_to_end(&mut records).await.unwrap() });
         records
     }
 
-    /// Reads as the relay does.
-    async fn read(&mut self, buf: &mut [u8], most: usize) -> io::Result<usize> {
-        poll_fn(|cx| self.server.poll_read(cx, &mut self.far, buf, most)).await
+    /// Reads from the server session.
+    async fn read(&mut self, buf: &mut [u8], max_len: usize) -> io::Result<usize> {
+        poll_fn(|cx| self.server.poll_read(cx, &mut self.server_socket, buf, max_len)).await
     }
 
-    /// Reads what there is; `None`: nothing yet.
+    /// Reads without waiting. Returns `None` if no plaintext is available.
     async fn try_read(&mut self, buf: &mut [u8]) -> Option<io::Result<usize>> {
-        poll_fn(|cx| match self.server.poll_read(cx, &mut self.far, buf, usize::MAX) {
+        poll_fn(|cx| match self.server.poll_read(cx, &mut self.server_socket, buf, usize::MAX) {
             Poll::Ready(read) => Poll::Ready(Some(read)),
             Poll::Pending => Poll::Ready(None),
         })
@@ -86,42 +93,42 @@ impl SessionPair {
 }
 
 fn bytes(n: usize) -> Vec<u8> {
-    (0..n).map(|place| (place * 7 + place / 251) as u8).collect()
+    (0..n).map(|i| (i * 7 + i / 251) as u8).collect()
 }
 
-fn holds_nothing(session: &Session) -> bool {
-    let Session { partial, unsent, early, .. } = session;
-    (partial.capacity(), unsent.capacity(), early.capacity()) == (0, 0, 0)
+fn has_no_buffers(session: &Session) -> bool {
+    let Session { partial, unsent, unread, .. } = session;
+    (partial.capacity(), unsent.capacity(), unread.capacity()) == (0, 0, 0)
 }
 
 #[tokio::test]
-async fn a_session_at_rest_holds_no_buffers() {
-    let mut pair = SessionPair::begin().await;
-    assert!(holds_nothing(&pair.client) && holds_nothing(&pair.server));
+async fn idle_session_has_no_buffers() {
+    let mut pair = SessionPair::establish().await;
+    assert!(has_no_buffers(&pair.client) && has_no_buffers(&pair.server));
     let mut buf = vec![0; 64 * 1024];
-    for length in [1, RECORD, 3 * RECORD] {
+    for length in [1, MAX_RECORD_PLAINTEXT, 3 * MAX_RECORD_PLAINTEXT] {
         let plain = bytes(length);
-        pair.client.write_all(&mut pair.near, &plain).await.unwrap();
+        pair.client.write_all(&mut pair.client_socket, &plain).await.unwrap();
         let mut got = Vec::new();
         while got.len() < length {
             let n = pair.read(&mut buf, usize::MAX).await.unwrap();
             got.extend_from_slice(&buf[..n]);
         }
         assert!(got == plain);
-        assert!(holds_nothing(&pair.client) && holds_nothing(&pair.server), "after {length}");
+        assert!(has_no_buffers(&pair.client) && has_no_buffers(&pair.server), "after {length}");
     }
 }
 
 #[tokio::test]
-async fn half_a_record_is_kept_until_the_rest_is_there_and_no_longer() {
-    let mut pair = SessionPair::begin().await;
+async fn partial_record_is_buffered_until_complete() {
+    let mut pair = SessionPair::establish().await;
     let plain = bytes(10_000);
-    let records = pair.sealed(&plain).await;
+    let records = pair.encrypt(&plain).await;
     let mut buf = vec![0; 64 * 1024];
-    let (last, most) = records.split_last().unwrap();
+    let (last, head) = records.split_last().unwrap();
     let mut sent = 0;
-    for piece in most.chunks(997) {
-        pair.near.write_all(piece).await.unwrap();
+    for piece in head.chunks(997) {
+        pair.client_socket.write_all(piece).await.unwrap();
         sent += piece.len();
         while pair.server.partial.len() < sent {
             assert!(pair.try_read(&mut buf).await.is_none(), "plaintext of half a record");
@@ -129,43 +136,43 @@ async fn half_a_record_is_kept_until_the_rest_is_there_and_no_longer() {
         }
         assert!(pair.server.partial == records[..sent]);
     }
-    pair.near.write_all(&[*last]).await.unwrap();
+    pair.client_socket.write_all(&[*last]).await.unwrap();
     let n = pair.read(&mut buf, usize::MAX).await.unwrap();
-    assert!(buf[..n] == plain && holds_nothing(&pair.server));
+    assert!(buf[..n] == plain && has_no_buffers(&pair.server));
 }
 
 #[tokio::test]
-async fn what_came_with_the_handshake_is_read_first_however_small_the_buffer() {
-    let mut pair = SessionPair::begin().await;
-    pair.server.early = b"abcdef".to_vec();
-    pair.client.write_all(&mut pair.near, b"gh").await.unwrap();
+async fn plaintext_from_the_handshake_is_read_first() {
+    let mut pair = SessionPair::establish().await;
+    pair.server.unread = b"abcdef".to_vec();
+    pair.client.write_all(&mut pair.client_socket, b"gh").await.unwrap();
     let mut small = [0; 4];
     assert_eq!(pair.read(&mut small, 1).await.unwrap(), 4);
     assert_eq!(&small, b"abcd");
     assert_eq!(pair.read(&mut small, usize::MAX).await.unwrap(), 2);
     assert_eq!(&small[..2], b"ef");
-    assert!(holds_nothing(&pair.server));
+    assert!(has_no_buffers(&pair.server));
     let mut buf = vec![0; WHOLE_RECORD];
     assert_eq!(pair.read(&mut buf, usize::MAX).await.unwrap(), 2);
     assert_eq!(&buf[..2], b"gh");
 }
 
 #[tokio::test]
-async fn a_read_brings_a_record_at_least_and_little_more_than_was_asked_for() {
-    let mut pair = SessionPair::begin().await;
-    let plain = bytes(7 * RECORD);
-    let records = pair.sealed(&plain).await;
-    pair.near.write_all(&records).await.unwrap();
+async fn read_returns_at_least_one_record_and_respects_the_limit() {
+    let mut pair = SessionPair::establish().await;
+    let plain = bytes(7 * MAX_RECORD_PLAINTEXT);
+    let records = pair.encrypt(&plain).await;
+    pair.client_socket.write_all(&records).await.unwrap();
     let mut buf = vec![0; 64 * 1024];
     let (mut got, mut largest) = (Vec::new(), 0);
-    while got.len() < 2 * RECORD {
+    while got.len() < 2 * MAX_RECORD_PLAINTEXT {
         let n = pair.read(&mut buf, 1).await.unwrap();
         assert!((1..=WHOLE_RECORD).contains(&n), "{n}");
         got.extend_from_slice(&buf[..n]);
     }
-    // A buffer that holds one record whatever its padding is enough for all of them.
+    // A buffer for one maximum-size record is enough to read any stream.
     let mut small = vec![0; WHOLE_RECORD];
-    while got.len() < 4 * RECORD {
+    while got.len() < 4 * MAX_RECORD_PLAINTEXT {
         let n = pair.read(&mut small, usize::MAX).await.unwrap();
         got.extend_from_slice(&small[..n]);
     }
@@ -174,18 +181,18 @@ async fn a_read_brings_a_record_at_least_and_little_more_than_was_asked_for() {
         largest = largest.max(n);
         got.extend_from_slice(&buf[..n]);
     }
-    assert!(got == plain && holds_nothing(&pair.server));
-    assert!(largest > RECORD, "several records at once when nothing else is asked for");
+    assert!(got == plain && has_no_buffers(&pair.server));
+    assert!(largest > MAX_RECORD_PLAINTEXT, "an unlimited read returns several records");
 }
 
 #[tokio::test]
-async fn what_the_socket_does_not_take_is_bounded_and_sent_later() {
-    let mut pair = SessionPair::begin().await;
-    let plain = bytes(MOST_SEALED);
+async fn unsent_output_is_bounded_and_flushed_later() {
+    let mut pair = SessionPair::establish().await;
+    let plain = bytes(MAX_WRITE);
     let mut taken = 0;
     loop {
-        let SessionPair { client, near, .. } = &mut pair;
-        let write = poll_fn(|cx| match client.poll_write(cx, near, &plain) {
+        let SessionPair { client, client_socket, .. } = &mut pair;
+        let write = poll_fn(|cx| match client.poll_write(cx, client_socket, &plain) {
             Poll::Ready(n) => Poll::Ready(Some(n.unwrap())),
             Poll::Pending => Poll::Ready(None),
         });
@@ -197,77 +204,79 @@ async fn what_the_socket_does_not_take_is_bounded_and_sent_later() {
     let mut buf = vec![0; 64 * 1024];
     let mut got = Vec::new();
     while got.len() < taken {
-        let SessionPair { client, server, near, far } = &mut pair;
+        let SessionPair { client, server, client_socket, server_socket } = &mut pair;
         let n = poll_fn(|cx| {
-            let _ = client.poll_flush(cx, near)?;
-            server.poll_read(cx, far, &mut buf, usize::MAX)
+            let _ = client.poll_flush(cx, client_socket)?;
+            server.poll_read(cx, server_socket, &mut buf, usize::MAX)
         });
         let n = n.await.unwrap();
         got.extend_from_slice(&buf[..n]);
     }
-    assert!(got.chunks(MOST_SEALED).all(|chunk| chunk == plain));
-    assert!(holds_nothing(&pair.client) && holds_nothing(&pair.server));
+    assert!(got.chunks(MAX_WRITE).all(|chunk| chunk == plain));
+    assert!(has_no_buffers(&pair.client) && has_no_buffers(&pair.server));
 }
 
 #[tokio::test]
-async fn nothing_is_kept_of_what_comes_behind_the_end() {
-    let mut pair = SessionPair::begin().await;
-    let SessionPair { client, near, .. } = &mut pair;
-    poll_fn(|cx| client.poll_end(cx, near)).await.unwrap();
+async fn data_after_close_notify_is_discarded() {
+    let mut pair = SessionPair::establish().await;
+    let SessionPair { client, client_socket, .. } = &mut pair;
+    poll_fn(|cx| client.poll_end(cx, client_socket)).await.unwrap();
     assert!(client.has_sent_end());
-    near.write_all(&[23; 1000]).await.unwrap();
+    client_socket.write_all(&[23; 1000]).await.unwrap();
     let mut buf = vec![0; 64 * 1024];
     assert_eq!(pair.read(&mut buf, usize::MAX).await.unwrap(), 0);
-    assert!(pair.server.peer_ended() && holds_nothing(&pair.server));
+    assert!(pair.server.peer_ended() && has_no_buffers(&pair.server));
     assert_eq!(pair.read(&mut buf, usize::MAX).await.unwrap(), 0);
-    // The other half goes on.
-    let SessionPair { client, server, near, far } = &mut pair;
-    server.write_all(far, b"still").await.unwrap();
-    let n = poll_fn(|cx| client.poll_read(cx, near, &mut buf, usize::MAX)).await.unwrap();
+    // The other direction stays open.
+    let SessionPair { client, server, client_socket, server_socket } = &mut pair;
+    server.write_all(server_socket, b"still").await.unwrap();
+    let n = poll_fn(|cx| client.poll_read(cx, client_socket, &mut buf, usize::MAX)).await.unwrap();
     assert_eq!(&buf[..n], b"still");
 }
 
 #[tokio::test]
-async fn a_forged_record_is_an_error_whose_alert_is_sent() {
-    let mut pair = SessionPair::begin().await;
-    pair.near.write_all(&[&[23, 3, 3, 0, 32][..], &[9; 32]].concat()).await.unwrap();
+async fn forged_record_fails_and_sends_an_alert() {
+    let mut pair = SessionPair::establish().await;
+    pair.client_socket.write_all(&[&[23, 3, 3, 0, 32][..], &[9; 32]].concat()).await.unwrap();
     let mut buf = vec![0; 64 * 1024];
     let error = pair.read(&mut buf, usize::MAX).await.unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::InvalidData);
-    let SessionPair { client, near, .. } = &mut pair;
-    let alert = poll_fn(|cx| client.poll_read(cx, near, &mut buf, usize::MAX)).await.unwrap_err();
+    let SessionPair { client, client_socket, .. } = &mut pair;
+    let alert =
+        poll_fn(|cx| client.poll_read(cx, client_socket, &mut buf, usize::MAX)).await.unwrap_err();
     let alert = alert.downcast::<Error>().unwrap();
     assert_eq!(alert, Error::AlertReceived(rustls::AlertDescription::BadRecordMac));
 }
 
 #[tokio::test]
-async fn what_came_is_read_although_nothing_can_be_sent_any_more() {
-    let mut pair = SessionPair::begin().await;
+async fn reads_succeed_after_the_write_side_fails() {
+    let mut pair = SessionPair::establish().await;
     let mut buf = vec![0; 64 * 1024];
-    pair.client.write_all(&mut pair.near, b"answer").await.unwrap();
-    // As when the peer was sent much, has answered early and closed: what is kept never goes out.
-    pair.far.shutdown().await.unwrap();
+    pair.client.write_all(&mut pair.client_socket, b"answer").await.unwrap();
+    // Simulates a peer that responded early to a large request and closed, so that the buffered
+    // output can never be sent.
+    pair.server_socket.shutdown().await.unwrap();
     pair.server.unsent = bytes(1000);
     let n = pair.read(&mut buf, usize::MAX).await.unwrap();
     assert_eq!(&buf[..n], b"answer");
-    let sent = poll_fn(|cx| pair.server.poll_flush(cx, &mut pair.far)).await;
-    assert_eq!(sent.unwrap_err().kind(), io::ErrorKind::BrokenPipe, "the writer hears of it");
+    let sent = poll_fn(|cx| pair.server.poll_flush(cx, &mut pair.server_socket)).await;
+    assert_eq!(sent.unwrap_err().kind(), io::ErrorKind::BrokenPipe, "the writer gets the error");
 }
 
 #[tokio::test]
-async fn records_before_a_bad_one_are_read_before_its_fault() {
-    let mut pair = SessionPair::begin().await;
+async fn valid_records_are_returned_before_a_later_error() {
+    let mut pair = SessionPair::establish().await;
     let mut buf = vec![0; 64 * 1024];
-    let mut records = pair.sealed(b"good").await;
+    let mut records = pair.encrypt(b"good").await;
     records.extend([23, 3, 3, 0, 32]);
     records.extend([7; 32]);
-    pair.near.write_all(&records).await.unwrap();
-    // All of it at once: that is what it is about.
-    while pair.far.peek(&mut buf).await.unwrap() < records.len() {
+    pair.client_socket.write_all(&records).await.unwrap();
+    // Both records must arrive in a single read.
+    while pair.server_socket.peek(&mut buf).await.unwrap() < records.len() {
         tokio::task::yield_now().await;
     }
     let n = pair.read(&mut buf, usize::MAX).await.unwrap();
     assert_eq!(&buf[..n], b"good");
-    let fault = pair.read(&mut buf, usize::MAX).await.unwrap_err();
-    assert_eq!(fault.kind(), io::ErrorKind::InvalidData);
+    let error = pair.read(&mut buf, usize::MAX).await.unwrap_err();
+    assert_eq!(error.kind(), io::ErrorKind::InvalidData);
 }

@@ -1,4 +1,4 @@
-//! What tickets open, what they do not, and the attack that makes contexts necessary.
+//! Tests for ticket encryption, rotation and isolation between contexts.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ fn secret(number: u8) -> TicketSecret {
     TicketSecret { id: [number; 16], epoch: number.into(), secret: [!number; 32] }
 }
 
-/// The first of `numbers` seals.
+/// The first of `numbers` is the encryption secret.
 fn set(numbers: &[u8]) -> TicketSet {
     TicketSet {
         secrets: numbers.iter().map(|number| secret(*number)).collect(),
@@ -35,20 +35,20 @@ fn keys(numbers: &[u8]) -> Arc<TicketKeys> {
 }
 
 #[test]
-fn a_ticket_opens_on_every_node_with_its_secret_in_its_context_alone() {
-    let (here, there) = (keys(&[1]), keys(&[2, 1]));
-    let ticket = here.ticketer(b"web").encrypt(b"a session").unwrap();
+fn ticket_decrypts_only_with_its_secret_and_context() {
+    let (node_a, node_b) = (keys(&[1]), keys(&[2, 1]));
+    let ticket = node_a.ticketer(b"web").encrypt(b"a session").unwrap();
     assert!(!ticket.windows(9).any(|part| part == b"a session"));
-    assert_eq!(there.ticketer(b"web").decrypt(&ticket).unwrap(), b"a session");
-    assert_eq!(here.ticketer(b"admin").decrypt(&ticket), None);
-    assert_eq!(here.ticketer(b"").decrypt(&ticket), None);
+    assert_eq!(node_b.ticketer(b"web").decrypt(&ticket).unwrap(), b"a session");
+    assert_eq!(node_a.ticketer(b"admin").decrypt(&ticket), None);
+    assert_eq!(node_a.ticketer(b"").decrypt(&ticket), None);
     assert_eq!(keys(&[2]).ticketer(b"web").decrypt(&ticket), None);
-    // No two tickets are alike, or a client could be followed.
-    assert_ne!(here.ticketer(b"web").encrypt(b"a session").unwrap(), ticket);
+    // Identical tickets would let an observer track a client.
+    assert_ne!(node_a.ticketer(b"web").encrypt(b"a session").unwrap(), ticket);
 }
 
 #[test]
-fn a_ticketer_follows_what_is_published() {
+fn ticketer_follows_secret_rotation() {
     let keys = TicketKeys::new();
     let ticketer = keys.ticketer(b"web");
     assert!(!ticketer.enabled());
@@ -61,7 +61,7 @@ fn a_ticketer_follows_what_is_published() {
     assert_eq!((first[0], second[0]), (1, 2));
     assert!(ticketer.decrypt(&first).is_some() && ticketer.decrypt(&second).is_some());
     keys.publish(set(&[2]));
-    assert_eq!(ticketer.decrypt(&first), None, "its secret has gone");
+    assert_eq!(ticketer.decrypt(&first), None, "its secret was removed");
     assert!(ticketer.decrypt(&second).is_some());
     keys.publish(TicketSet::default());
     assert!(!ticketer.enabled());
@@ -69,13 +69,13 @@ fn a_ticketer_follows_what_is_published() {
 }
 
 #[test]
-fn keys_are_made_once_per_set() {
+fn keys_are_derived_once_per_set() {
     let keys = keys(&[1]);
     let derived = ArcSwap::from_pointee(DerivedKeys::new(keys.current(), b"web"));
     let ticketer = Ticketer { keys: Arc::clone(&keys), context: b"web".as_slice().into(), derived };
     let before = ticketer.derived();
     keys.publish(set(&[1]));
-    assert!(Arc::ptr_eq(&before, &ticketer.derived()), "an equal set is no news");
+    assert!(Arc::ptr_eq(&before, &ticketer.derived()), "an unchanged set keeps the derived keys");
     keys.publish(set(&[1, 2]));
     let after = ticketer.derived();
     assert!(!Arc::ptr_eq(&before, &after));
@@ -83,7 +83,7 @@ fn keys_are_made_once_per_set() {
 }
 
 #[test]
-fn what_is_no_ticket_opens_nothing_and_harms_nothing() {
+fn corrupt_and_oversized_tickets_are_rejected() {
     let ticketer = keys(&[1]).ticketer(b"web");
     let good = ticketer.encrypt(&[7; 100]).unwrap();
     assert!(ticketer.decrypt(&good).is_some());
@@ -91,9 +91,9 @@ fn what_is_no_ticket_opens_nothing_and_harms_nothing() {
         assert_eq!(ticketer.decrypt(&good[..length]), None, "cut to {length}");
     }
     for bit in 0..good.len() * 8 {
-        let mut bent = good.clone();
-        bent[bit / 8] ^= 1 << (bit % 8);
-        assert_eq!(ticketer.decrypt(&bent), None, "bit {bit}");
+        let mut corrupted = good.clone();
+        corrupted[bit / 8] ^= 1 << (bit % 8);
+        assert_eq!(ticketer.decrypt(&corrupted), None, "bit {bit}");
     }
     assert_eq!(ticketer.decrypt(&[good.clone(), vec![0]].concat()), None);
     assert_eq!(ticketer.decrypt(&[1; MOST_TICKET + 1]), None);
@@ -104,7 +104,7 @@ fn what_is_no_ticket_opens_nothing_and_harms_nothing() {
 }
 
 #[test]
-fn a_name_is_its_secrets_alone() {
+fn id_depends_on_epoch_and_secret() {
     let id = |epoch, secret| TicketSecret::new(epoch, [secret; 32]).id;
     assert_eq!(id(1, 1), id(1, 1));
     assert!(id(1, 1) != id(1, 2) && id(1, 1) != id(2, 1));
@@ -112,25 +112,25 @@ fn a_name_is_its_secrets_alone() {
 }
 
 #[test]
-fn no_secret_is_ever_shown() {
-    // Its bytes are 171, ab in hex.
+fn debug_output_omits_secrets() {
+    // Every byte of the secret is 171 (0xab).
     let keys = keys(&[84]);
-    let shown = format!("{:?} {keys:?} {:?}", secret(84), keys.ticketer(b"web"));
-    assert!(!shown.contains("171") && !shown.contains("ab"), "{shown}");
-    assert!(shown.contains("TicketSecret(54545454, epoch 84)"), "{shown}");
+    let printed = format!("{:?} {keys:?} {:?}", secret(84), keys.ticketer(b"web"));
+    assert!(!printed.contains("171") && !printed.contains("ab"), "{printed}");
+    assert!(printed.contains("TicketSecret(54545454, epoch 84)"), "{printed}");
 }
 
-/// The authority of a server's certificate and of clients.
-struct Authority {
+/// A CA for both server and client certificates.
+struct TestCa {
     issuer: CertifiedIssuer<'static, KeyPair>,
 }
 
-impl Authority {
-    fn new() -> Authority {
+impl TestCa {
+    fn new() -> TestCa {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let key = KeyPair::generate().unwrap();
-        Authority { issuer: CertifiedIssuer::self_signed(params, key).unwrap() }
+        TestCa { issuer: CertifiedIssuer::self_signed(params, key).unwrap() }
     }
 
     fn roots(&self) -> RootCertStore {
@@ -148,14 +148,14 @@ impl Authority {
 
     fn server(
         &self,
-        spoken: &'static SupportedProtocolVersion,
-        demanding: bool,
+        tls_version: &'static SupportedProtocolVersion,
+        mtls: bool,
         ticketer: Arc<dyn ProducesTickets>,
     ) -> Arc<ServerConfig> {
         let provider = Arc::clone(provider());
         let config = ServerConfig::builder_with_provider(Arc::clone(&provider));
-        let config = config.with_protocol_versions(&[spoken]).unwrap();
-        let config = if demanding {
+        let config = config.with_protocol_versions(&[tls_version]).unwrap();
+        let config = if mtls {
             let roots = Arc::new(self.roots());
             let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider);
             config.with_client_cert_verifier(verifier.build().unwrap())
@@ -165,22 +165,22 @@ impl Authority {
         let (chain, key) = self.issue("x.test");
         let mut config = config.with_single_cert(chain, key).unwrap();
         config.ticketer = ticketer;
-        // A memory of its own would resume as well, and hide what tickets do.
+        // A session cache would also resume sessions and mask the effect of tickets.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         Arc::new(config)
     }
 
-    /// Without a certificate of its own; it remembers tickets.
-    fn client(&self, spoken: &'static SupportedProtocolVersion) -> Arc<ClientConfig> {
+    /// Returns a client that stores tickets and has no certificate.
+    fn client(&self, tls_version: &'static SupportedProtocolVersion) -> Arc<ClientConfig> {
         let config = ClientConfig::builder_with_provider(Arc::clone(provider()));
-        let config = config.with_protocol_versions(&[spoken]).unwrap();
+        let config = config.with_protocol_versions(&[tls_version]).unwrap();
         let mut config = config.with_root_certificates(self.roots()).with_no_client_auth();
         config.resumption = Resumption::in_memory_sessions(8);
         Arc::new(config)
     }
 }
 
-/// A whole handshake, and what the server says of it.
+/// Runs a handshake in memory and returns its kind as seen by the server.
 fn handshake(
     client: &Arc<ClientConfig>,
     server: &Arc<ServerConfig>,
@@ -212,44 +212,44 @@ fn handshake(
     Ok(server.handshake_kind().unwrap())
 }
 
-const SPOKEN: [&SupportedProtocolVersion; 2] = [&version::TLS12, &version::TLS13];
+const VERSIONS: [&SupportedProtocolVersion; 2] = [&version::TLS12, &version::TLS13];
 
 #[test]
-fn a_session_begun_on_one_node_resumes_on_another() {
-    let authority = Authority::new();
-    for spoken in SPOKEN {
-        let (here, there) = (keys(&[1]), keys(&[2, 1]));
-        let client = authority.client(spoken);
-        let one = authority.server(spoken, false, here.ticketer(b"web"));
-        let other = authority.server(spoken, false, there.ticketer(b"web"));
+fn session_resumes_on_another_node() {
+    let ca = TestCa::new();
+    for tls_version in VERSIONS {
+        let (node_a, node_b) = (keys(&[1]), keys(&[2, 1]));
+        let client = ca.client(tls_version);
+        let one = ca.server(tls_version, false, node_a.ticketer(b"web"));
+        let other = ca.server(tls_version, false, node_b.ticketer(b"web"));
         assert_eq!(handshake(&client, &one), Ok(HandshakeKind::Full));
-        assert_eq!(handshake(&client, &other), Ok(HandshakeKind::Resumed), "{spoken:?}");
+        assert_eq!(handshake(&client, &other), Ok(HandshakeKind::Resumed), "{tls_version:?}");
     }
 }
 
-/// The attack: a session begun where any client may come, offered where a certificate is demanded.
+/// A ticket from a rule without client authentication must not bypass it on another rule.
 #[test]
-fn a_session_begun_on_an_open_rule_does_not_resume_where_a_certificate_is_demanded() {
-    let authority = Authority::new();
-    for spoken in SPOKEN {
+fn session_without_client_auth_does_not_resume_on_an_mtls_rule() {
+    let ca = TestCa::new();
+    for tls_version in VERSIONS {
         let keys = keys(&[1]);
-        // With one context for both it works, without any certificate: the defence is the context.
+        // Control case: with a shared context, the session resumes without any certificate.
         let shared = keys.ticketer(b"one for all");
-        let client = authority.client(spoken);
-        let open = authority.server(spoken, false, Arc::clone(&shared));
-        let demanding = authority.server(spoken, true, shared);
+        let client = ca.client(tls_version);
+        let open = ca.server(tls_version, false, Arc::clone(&shared));
+        let mtls = ca.server(tls_version, true, shared);
         assert_eq!(handshake(&client, &open), Ok(HandshakeKind::Full));
-        assert_eq!(handshake(&client, &demanding), Ok(HandshakeKind::Resumed), "{spoken:?}");
+        assert_eq!(handshake(&client, &mtls), Ok(HandshakeKind::Resumed), "{tls_version:?}");
 
-        let client = authority.client(spoken);
-        let open = authority.server(spoken, false, keys.ticketer(b"open"));
-        let demanding = authority.server(spoken, true, keys.ticketer(b"demanding"));
+        let client = ca.client(tls_version);
+        let open = ca.server(tls_version, false, keys.ticketer(b"open"));
+        let mtls = ca.server(tls_version, true, keys.ticketer(b"demanding"));
         assert_eq!(handshake(&client, &open), Ok(HandshakeKind::Full));
         assert_eq!(handshake(&client, &open), Ok(HandshakeKind::Resumed), "it has a good ticket");
         assert_eq!(
-            handshake(&client, &demanding),
+            handshake(&client, &mtls),
             Err(Error::NoCertificatesPresented),
-            "{spoken:?}"
+            "{tls_version:?}"
         );
     }
 }

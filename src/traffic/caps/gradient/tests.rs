@@ -1,4 +1,4 @@
-//! The limit before servers whose latency grows with their load, in virtual time.
+//! Simulates the limit in virtual time against servers whose latency grows with load.
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -7,86 +7,87 @@ use super::*;
 
 mod clients;
 
-/// A server that shares its processors among all that is under way, and loses time over what is
-/// beyond them, as switching between threads and full caches cost it.
+/// A server that shares its CPUs among all requests. Requests beyond the CPU count add overhead, as
+/// context switches and cache misses do.
 #[derive(Clone, Copy)]
 struct Server {
-    /// Requests that it works at in full speed.
-    processors: f64,
-    /// Work of a request, in milliseconds.
+    /// The number of requests that it can process at full speed.
+    cpus: f64,
+    /// CPU time per request, in milliseconds.
     work: f64,
-    /// What each request beyond the processors adds to the work of all.
-    strain: f64,
-    /// Milliseconds that a request waits for others: a database, say.
+    /// The overhead that each request beyond the CPU count adds to all requests.
+    overhead: f64,
+    /// Milliseconds that each request waits for a dependency such as a database.
     wait: f64,
 }
 
 impl Server {
-    /// Milliseconds of work that one request gets done in a millisecond.
+    /// Returns the CPU time that each request receives per millisecond.
     fn speed(&self, working: usize) -> f64 {
         let working = working as f64;
-        let beyond = (working - self.processors).max(0.0);
-        (self.processors / working.max(self.processors)) / (1.0 + self.strain * beyond)
+        let beyond = (working - self.cpus).max(0.0);
+        (self.cpus / working.max(self.cpus)) / (1.0 + self.overhead * beyond)
     }
 }
 
-const SERVER: Server = Server { processors: 20.0, work: 20.0, strain: 0.01, wait: 0.0 };
+const SERVER: Server = Server { cpus: 20.0, work: 20.0, overhead: 0.01, wait: 0.0 };
 
-/// One that comes to a limit.
+/// An in-flight request.
 #[derive(Clone, Copy)]
 struct Request {
     node: usize,
-    came: f64,
-    /// Work that is left; `None` of a long poll.
+    arrived: f64,
+    /// The remaining CPU time, or `None` for a long poll.
     work: Option<f64>,
     until: f64,
 }
 
-/// What nodes with a limit each send to one server. Times in milliseconds.
-struct World {
+/// Several nodes, each with its own limit, that send requests to one server. Times are in
+/// milliseconds.
+struct Simulation {
     rng: StdRng,
     origin: Instant,
     now: f64,
     server: Server,
     nodes: Vec<Gradient>,
-    begun: Vec<u64>,
-    /// Limits that stay as they are, instead.
+    started: Vec<u64>,
+    /// A fixed limit to use instead of the adaptive one.
     fixed: Option<u32>,
-    under_way: Vec<Request>,
-    /// What each node has told the others, and when they hear the next.
-    told: Vec<u32>,
-    told_next: f64,
-    /// Latencies of answers, and how many were refused, since the last look.
+    in_flight: Vec<Request>,
+    /// The in-flight count that each node last gossiped.
+    gossiped: Vec<u32>,
+    next_gossip: f64,
+    /// Response latencies since the last measurement started.
     latencies: Vec<f64>,
-    refused: u32,
+    rejected: u32,
     next: f64,
-    /// Requests a second.
+    /// Requests per second.
     rate: f64,
 }
 
-impl World {
-    fn new(nodes: usize, most: u32, rate: f64) -> World {
+impl Simulation {
+    fn new(nodes: usize, max: u32, rate: f64) -> Simulation {
         let origin = Instant::now();
-        World {
+        Simulation {
             rng: StdRng::seed_from_u64(5),
             origin,
             now: 0.0,
             server: SERVER,
-            nodes: (0..nodes).map(|_| Gradient::new(most, origin, Duration::ZERO)).collect(),
-            begun: vec![0; nodes],
+            nodes: (0..nodes).map(|_| Gradient::new(max, origin, Duration::ZERO)).collect(),
+            started: vec![0; nodes],
             fixed: None,
-            under_way: Vec::new(),
-            told: vec![0; nodes],
-            told_next: 0.0,
+            in_flight: Vec::new(),
+            gossiped: vec![0; nodes],
+            next_gossip: 0.0,
             latencies: Vec::new(),
-            refused: 0,
+            rejected: 0,
             next: 0.0,
             rate,
         }
     }
 
-    /// The same with other chances.
-    fn seeded(mut self, seed: u64) -> World {
+    /// Changes the random seed.
+    fn seeded(mut self, seed: u64) -> Simulation {
         self.rng = StdRng::seed_from_u64(seed);
         self
     }
@@ -99,37 +100,37 @@ impl World {
         self.origin + Duration::from_secs_f64(ms / 1000.0)
     }
 
-    fn of(&self, node: usize) -> u32 {
-        self.under_way.iter().filter(|request| request.node == node).count() as u32
+    fn in_flight_on(&self, node: usize) -> u32 {
+        self.in_flight.iter().filter(|request| request.node == node).count() as u32
     }
 
-    /// Lets `node` in with one more, if it may.
+    /// Admits a request on `node` if its limit allows.
     fn arrive(&mut self, node: usize, work: Option<f64>, until: f64) -> bool {
         let now = self.at(self.now);
         let limit = self.fixed.unwrap_or_else(|| self.nodes[node].limit());
-        let room = self.of(node) < limit
+        let admitted = self.in_flight_on(node) < limit
             || self.fixed.is_none() && self.nodes[node].has_room_after_all(now);
-        if room {
-            self.begun[node] += 1;
-            self.under_way.push(Request { node, came: self.now, work, until });
+        if admitted {
+            self.started[node] += 1;
+            self.in_flight.push(Request { node, arrived: self.now, work, until });
         }
-        room
+        admitted
     }
 
     fn run(&mut self, seconds: f64) {
         let end = self.now + seconds * 1000.0;
         while self.now < end {
             let working = |r: &&Request| r.work.is_some_and(|work| work > 0.0);
-            let speed = self.server.speed(self.under_way.iter().filter(working).count());
+            let speed = self.server.speed(self.in_flight.iter().filter(working).count());
             let due = |r: &Request| match r.work {
                 Some(work) if work > 0.0 => self.now + work / speed,
                 _ => r.until,
             };
-            let first = self.under_way.iter().map(due).fold(f64::INFINITY, f64::min);
+            let first = self.in_flight.iter().map(due).fold(f64::INFINITY, f64::min);
             let then = first.min(self.next).min(end).max(self.now);
             let passed = then - self.now;
             self.now = then;
-            for request in &mut self.under_way {
+            for request in &mut self.in_flight {
                 if let Some(work) = &mut request.work
                     && *work > 0.0
                 {
@@ -141,54 +142,54 @@ impl World {
                 }
             }
             while let Some(index) = self
-                .under_way
+                .in_flight
                 .iter()
                 .position(|r| r.until <= then + 1e-9 && r.work.is_none_or(|work| work == 0.0))
             {
-                let Request { node, came, work, .. } = self.under_way[index];
-                let (count, took) = (self.of(node), then - came);
+                let Request { node, arrived, work, .. } = self.in_flight[index];
+                let (count, took) = (self.in_flight_on(node), then - arrived);
                 let now = self.at(then);
                 let took_time = Duration::from_secs_f64(took / 1000.0);
                 let ending = Ending { took: took_time, tells: Tells::Latency };
-                let elsewhere = self.told.iter().sum::<u32>() - self.told[node];
-                let load = Load { begun: self.begun[node], under_way: count, elsewhere };
+                let remote_in_flight = self.gossiped.iter().sum::<u32>() - self.gossiped[node];
+                let load = Load { started: self.started[node], in_flight: count, remote_in_flight };
                 self.nodes[node].ended(now, ending, load);
-                self.under_way.swap_remove(index);
+                self.in_flight.swap_remove(index);
                 if work.is_some() {
                     self.latencies.push(took);
                 }
             }
-            if self.told_next <= then {
-                self.told_next = then + 200.0;
-                self.told = (0..self.nodes.len()).map(|node| self.of(node)).collect();
+            if self.next_gossip <= then {
+                self.next_gossip = then + 200.0;
+                self.gossiped = (0..self.nodes.len()).map(|node| self.in_flight_on(node)).collect();
             }
             if self.next <= then {
                 self.next = then + 1000.0 / self.rate * self.random();
-                // Some take ten times as long as others.
+                // The work varies by a factor of about ten.
                 let work = self.server.work * (0.25 + 0.75 * self.random());
                 let node = self.rng.random_range(0..self.nodes.len());
                 if !self.arrive(node, Some(work), f64::INFINITY) {
-                    self.refused += 1;
+                    self.rejected += 1;
                 }
             }
         }
     }
 
-    /// Answers a second, their median and 99th percentile, and the refused share, over `seconds`.
+    /// Measures throughput, median and p99 latency, and the rejected fraction over `seconds`.
     fn measure(&mut self, seconds: f64) -> Measured {
-        (self.latencies, self.refused) = (Vec::new(), 0);
+        (self.latencies, self.rejected) = (Vec::new(), 0);
         self.run(seconds);
         self.latencies.sort_by(f64::total_cmp);
         let quantile = |share: f64| {
             let at = (self.latencies.len() as f64 * share) as usize;
             self.latencies.get(at).copied().unwrap_or(f64::INFINITY)
         };
-        let all = self.latencies.len() as f64 + f64::from(self.refused);
+        let all = self.latencies.len() as f64 + f64::from(self.rejected);
         Measured {
             rate: self.latencies.len() as f64 / seconds,
             median: quantile(0.5),
             p99: quantile(0.99),
-            refused: f64::from(self.refused) / all,
+            rejected: f64::from(self.rejected) / all,
         }
     }
 }
@@ -198,150 +199,157 @@ struct Measured {
     rate: f64,
     median: f64,
     p99: f64,
-    refused: f64,
+    rejected: f64,
 }
 
-/// What [`SERVER`] answers at most in a second.
-const FULL: f64 = 1000.0;
+/// The maximum throughput of [`SERVER`], in requests per second.
+const CAPACITY: f64 = 1000.0;
 
 #[test]
-fn a_server_within_its_means_is_never_limited() {
-    let mut world = World::new(1, 1000, FULL * 0.7);
-    world.run(1.0);
+fn server_below_capacity_is_never_limited() {
+    let mut sim = Simulation::new(1, 1000, CAPACITY * 0.7);
+    sim.run(1.0);
     for _ in 0..6 {
-        let seen = world.measure(10.0);
-        assert_eq!(seen.refused, 0.0, "{seen:?}");
+        let measured = sim.measure(10.0);
+        assert_eq!(measured.rejected, 0.0, "{measured:?}");
     }
-    // Nor one that is hardly asked, or that has other things to do now and then.
-    world.rate = 5.0;
-    assert_eq!(world.measure(60.0).refused, 0.0);
-    world.rate = FULL * 0.7;
-    let seen = world.measure(20.0);
-    assert!(seen.refused < 0.01, "{seen:?}");
+    // A period of very low traffic must not cause rejections either.
+    sim.rate = 5.0;
+    assert_eq!(sim.measure(60.0).rejected, 0.0);
+    sim.rate = CAPACITY * 0.7;
+    let measured = sim.measure(20.0);
+    assert!(measured.rejected < 0.01, "{measured:?}");
 }
 
 #[test]
-fn an_overloaded_server_goes_on_at_its_best() {
-    // Also one that was overloaded from the start, so that nobody has seen its best.
+fn overloaded_server_keeps_its_throughput() {
+    // Include a server that is overloaded from the start, so that its baseline was never observed.
     for (nodes, before) in [(1, 0.7), (3, 0.7), (10, 0.7), (1, 2.0), (3, 2.0)] {
-        let mut world = World::new(nodes, 1000, FULL * before);
-        world.run(20.0);
-        world.rate = FULL * 2.0;
-        world.run(10.0);
+        let mut sim = Simulation::new(nodes, 1000, CAPACITY * before);
+        sim.run(20.0);
+        sim.rate = CAPACITY * 2.0;
+        sim.run(10.0);
         for _ in 0..5 {
-            let seen = world.measure(20.0);
-            println!("{nodes} nodes, {before} before: {seen:?}");
-            // Without a limit it answers 200 a second, and half of them after more than a second.
+            let measured = sim.measure(20.0);
+            println!("{nodes} nodes, {before} before: {measured:?}");
+            // Without a limit, it serves 200 requests per second with a median latency above one
+            // second.
             let (rate, median) = if nodes > 3 { (0.65, 80.0) } else { (0.75, 60.0) };
-            assert!(seen.rate > FULL * rate && seen.median < median, "{nodes} nodes: {seen:?}");
+            assert!(
+                measured.rate > CAPACITY * rate && measured.median < median,
+                "{nodes} nodes: {measured:?}"
+            );
         }
     }
 }
 
 #[test]
-fn a_server_that_became_slower_by_itself_is_limited_for_a_moment_only() {
+fn intrinsic_slowdown_limits_only_briefly() {
     for (wait, seconds) in [(30.0, 1.0), (100.0, 1.0), (200.0, 2.0), (1000.0, 6.0)] {
-        let mut world = World::new(1, 1000, FULL * 0.5);
-        world.run(10.0);
-        world.server.wait = wait;
-        world.run(seconds);
-        let seen = world.measure(10.0);
-        assert!(seen.refused < 0.001, "{wait} ms: {seen:?}");
-        // And back.
-        world.server.wait = 0.0;
-        world.run(5.0);
-        world.rate = FULL * 2.0;
-        world.run(20.0);
-        let seen = world.measure(20.0);
-        assert!(seen.rate > FULL * 0.75 && seen.median < 60.0, "after {wait} ms: {seen:?}");
+        let mut sim = Simulation::new(1, 1000, CAPACITY * 0.5);
+        sim.run(10.0);
+        sim.server.wait = wait;
+        sim.run(seconds);
+        let measured = sim.measure(10.0);
+        assert!(measured.rejected < 0.001, "{wait} ms: {measured:?}");
+        // The server recovers.
+        sim.server.wait = 0.0;
+        sim.run(5.0);
+        sim.rate = CAPACITY * 2.0;
+        sim.run(20.0);
+        let measured = sim.measure(20.0);
+        assert!(
+            measured.rate > CAPACITY * 0.75 && measured.median < 60.0,
+            "after {wait} ms: {measured:?}"
+        );
     }
 }
 
 #[test]
-fn long_polls_neither_count_as_slow_nor_take_the_place_of_others() {
+fn long_polls_do_not_displace_other_requests() {
     let rates = (0..10).map(|seed| {
-        let mut world = World::new(1, 1000, FULL * 2.0).seeded(seed);
-        world.run(5.0);
-        // One every 50 ms, each of 10 seconds: 200 at once.
+        let mut sim = Simulation::new(1, 1000, CAPACITY * 2.0).seeded(seed);
+        sim.run(5.0);
+        // A 10-second long poll starts every 50 ms, so 200 are in flight.
         for second in 0..40 {
             for _ in 0..20 {
-                let until = world.now + 10_000.0;
-                world.arrive(0, None, until);
-                world.run(0.05);
+                let until = sim.now + 10_000.0;
+                sim.arrive(0, None, until);
+                sim.run(0.05);
             }
             if second == 19 {
-                (world.latencies, world.refused) = (Vec::new(), 0);
+                (sim.latencies, sim.rejected) = (Vec::new(), 0);
             }
         }
-        world.latencies.len() as f64 / 20.0
+        sim.latencies.len() as f64 / 20.0
     });
     let mut rates: Vec<f64> = rates.collect();
     rates.sort_by(f64::total_cmp);
     println!("others a second: {rates:?}");
-    assert!(rates[0] > FULL * 0.25 && rates[5] > FULL * 0.65, "{rates:?}");
+    assert!(rates[0] > CAPACITY * 0.25 && rates[5] > CAPACITY * 0.65, "{rates:?}");
 }
 
-/// What lets eight requests through and has the others wait: the more there are, the longer each takes,
-/// and no fewer are answered.
+/// This server processes eight requests and queues the rest, so overload raises latency without
+/// reducing throughput.
 #[test]
-fn a_backend_that_loses_nothing_by_overload_gets_no_more_than_it_can_bear_either() {
-    let under_way = (0..20).map(|seed| {
-        let mut world = World::new(1, 500, 32.0).seeded(seed);
-        world.server = Server { processors: 8.0, work: 50.0, strain: 0.0, wait: 0.0 };
-        world.run(2.0);
-        world.rate = 1600.0;
-        world.run(15.0);
-        let looks = (0..100).map(|_| {
-            world.run(0.05);
-            world.of(0)
+fn queuing_backend_is_limited_to_acceptable_latency() {
+    let in_flight = (0..20).map(|seed| {
+        let mut sim = Simulation::new(1, 500, 32.0).seeded(seed);
+        sim.server = Server { cpus: 8.0, work: 50.0, overhead: 0.0, wait: 0.0 };
+        sim.run(2.0);
+        sim.rate = 1600.0;
+        sim.run(15.0);
+        let samples = (0..100).map(|_| {
+            sim.run(0.05);
+            sim.in_flight_on(0)
         });
-        looks.sum::<u32>() / 100
+        samples.sum::<u32>() / 100
     });
-    let mut under_way: Vec<u32> = under_way.collect();
-    under_way.sort_unstable();
-    println!("under way: {under_way:?}");
-    // Twice as long as without load is bearable: that is sixteen at once.
-    assert!(under_way[10] < 20 && under_way[19] < 64, "{under_way:?}");
+    let mut in_flight: Vec<u32> = in_flight.collect();
+    in_flight.sort_unstable();
+    println!("under way: {in_flight:?}");
+    // Twice the baseline latency is acceptable, which corresponds to 16 concurrent requests.
+    assert!(in_flight[10] < 20 && in_flight[19] < 64, "{in_flight:?}");
 }
 
 #[test]
-fn places_that_long_polls_have_all_taken_are_made_up_for() {
-    let mut world = World::new(1, 1000, FULL * 0.2);
-    world.nodes[0].limit = 10.0;
+fn limit_grows_when_long_polls_fill_it() {
+    let mut sim = Simulation::new(1, 1000, CAPACITY * 0.2);
+    sim.nodes[0].limit = 10.0;
     for _ in 0..10 {
-        assert!(world.arrive(0, None, 30_000.0));
+        assert!(sim.arrive(0, None, 30_000.0));
     }
-    world.run(5.0);
-    let seen = world.measure(5.0);
-    assert!(seen.refused < 0.1, "{seen:?}");
+    sim.run(5.0);
+    let measured = sim.measure(5.0);
+    assert!(measured.rejected < 0.1, "{measured:?}");
 }
 
 #[test]
-fn a_night_of_quick_checks_does_not_make_the_morning_look_slow() {
-    let mut world = World::new(1, 1000, 5.0);
-    world.server.work = 0.2;
-    world.run(120.0);
-    (world.server, world.rate) = (SERVER, FULL * 0.7);
-    let seen = world.measure(10.0);
-    assert!(seen.refused < 0.05, "{seen:?}");
-    assert_eq!(world.measure(10.0).refused, 0.0);
+fn fast_requests_at_idle_do_not_distort_the_baseline() {
+    let mut sim = Simulation::new(1, 1000, 5.0);
+    sim.server.work = 0.2;
+    sim.run(120.0);
+    (sim.server, sim.rate) = (SERVER, CAPACITY * 0.7);
+    let measured = sim.measure(10.0);
+    assert!(measured.rejected < 0.05, "{measured:?}");
+    assert_eq!(sim.measure(10.0).rejected, 0.0);
 }
 
 #[test]
-fn a_server_that_answers_nobody_in_time_gets_a_few_requests_until_it_does() {
+fn limit_falls_during_timeouts_and_recovers() {
     let (origin, timeout) = (Instant::now(), Duration::from_secs(5));
     let mut gradient = Gradient::new(1000, origin, Duration::ZERO);
-    let (mut now, mut begun, mut under_way) = (origin, 0, 0);
+    let (mut now, mut started, mut in_flight) = (origin, 0, 0);
     let mut round = |gradient: &mut Gradient, took, tells| {
-        // As many as may come, which all end at the same time.
-        while under_way < gradient.limit() {
-            (under_way, begun) = (under_way + 1, begun + 1);
+        // Fill the limit, then end all requests at the same time.
+        while in_flight < gradient.limit() {
+            (in_flight, started) = (in_flight + 1, started + 1);
         }
         now += took;
-        while under_way > 0 {
-            let load = Load { begun, under_way, elsewhere: 0 };
+        while in_flight > 0 {
+            let load = Load { started, in_flight, remote_in_flight: 0 };
             gradient.ended(now, Ending { took, tells }, load);
-            under_way -= 1;
+            in_flight -= 1;
         }
     };
     (0..20).for_each(|_| round(&mut gradient, Duration::from_millis(100), Tells::Latency));
@@ -359,28 +367,28 @@ fn a_server_that_answers_nobody_in_time_gets_a_few_requests_until_it_does() {
 fn adaptive_beside_fixed() {
     let limits = [Some(10), Some(40), Some(400), None];
     let mut worlds = limits.map(|fixed| {
-        let mut world = World::new(1, 400, FULL * 0.7);
-        world.fixed = fixed;
-        world.run(10.0);
-        world
+        let mut sim = Simulation::new(1, 400, CAPACITY * 0.7);
+        sim.fixed = fixed;
+        sim.run(10.0);
+        sim
     });
     println!("| the server | fixed, 10 | fixed, 40 | fixed, 400 | adaptive, at most 400 |");
     println!("| --- | ---: | ---: | ---: | ---: |");
-    for (word, rate, server) in [
+    for (scenario, rate, server) in [
         ("asked for 0.7 of what it can do", 0.7, SERVER),
         ("asked for twice as much", 2.0, SERVER),
-        ("loses three quarters of its processors", 2.0, Server { processors: 5.0, ..SERVER }),
+        ("loses three quarters of its processors", 2.0, Server { cpus: 5.0, ..SERVER }),
         (
             "has them back, asked for 0.7, and waits 100 ms for a database",
             0.7,
             Server { wait: 100.0, ..SERVER },
         ),
     ] {
-        let cells = worlds.each_mut().map(|world| {
-            (world.rate, world.server) = (FULL * rate, server);
-            let Measured { rate, median, p99, .. } = world.measure(60.0);
+        let cells = worlds.each_mut().map(|sim| {
+            (sim.rate, sim.server) = (CAPACITY * rate, server);
+            let Measured { rate, median, p99, .. } = sim.measure(60.0);
             format!("{rate:.0}/s; {median:.0}, {p99:.0} ms")
         });
-        println!("| {word} | {} |", cells.join(" | "));
+        println!("| {scenario} | {} |", cells.join(" | "));
     }
 }

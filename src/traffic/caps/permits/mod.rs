@@ -1,4 +1,4 @@
-//! Permits that this node holds under caps of the whole cluster.
+//! The permits that this node holds for cluster-wide concurrency limits.
 //!
 //! ```text
 //!   worker ─ acquire, release ─▶ count (used, held) ─ mark, wakeup ─▶ agent ─▶ the key's owner
@@ -6,12 +6,13 @@
 //!                                    └─────────── add, keep ────────────┘
 //! ```
 //!
-//! A connection is admitted on a permit that is held, without waiting; where there is none, one is
-//! requested. The agent brings more before they run out, and returns what lies idle. Of a large cap
-//! it keeps a part in reserve for connections that come while no owner answers. Keys that live as
-//! long as a configuration (a rule's total, a backend) have a [`SharedCap`] of their own, one
-//! atomic number; clients come and go in a table, and only those that are connected, or were a
-//! moment ago, are in it.
+//! A connection is admitted immediately if the node holds a free permit. Otherwise, a permit is
+//! requested from the key's owner. The cluster agent fetches permits before they run out and
+//! returns unused ones. For large limits, it keeps a reserve in case the owner stops responding.
+//!
+//! Long-lived keys (a rule's total, a backend) each have a [`SharedCap`], which is a single atomic
+//! counter. Per-client keys are stored in a table that contains only current and very recent
+//! clients.
 
 mod permit_count;
 
@@ -33,20 +34,20 @@ pub(crate) use permit_count::spare;
 use permit_count::PermitCount;
 
 const SHARDS: usize = 64;
-/// All nodes together keep this part of a cap in reserve, for keys that are in use there.
-const RESERVE: u32 = 16;
+/// Together, the nodes that use a key keep 1/16 of its limit in reserve.
+const RESERVE_DIVISOR: u32 = 16;
 
-/// The key of connections, or bytes, that count together over the cluster.
+/// The key under which connections or bytes are counted across the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct CapKey {
-    /// The cap.
+    /// The ID of the limit.
     pub limit: LimitId,
-    /// The client, or a constant where all count together.
+    /// The client's hash, or a constant for a total limit.
     pub key: KeyHash,
 }
 
 impl CapKey {
-    /// A request for permits of it.
+    /// Builds a request for permits of this key.
     pub fn ask(self, cap: u32) -> OwnerRequest {
         OwnerRequest::Permits { limit: self.limit, key: self.key, cap }
     }
@@ -55,46 +56,47 @@ impl CapKey {
 /// The permits of one key on this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PermitUsage {
-    /// Connections.
+    /// The number of permits in use.
     pub used: u32,
-    /// Permits, those in use included.
+    /// The number of permits held, including those in use.
     pub held: u32,
-    /// The cap, as configured here.
+    /// The limit as configured on this node.
     pub cap: u32,
-    /// Permits to keep beyond those in use, at least.
+    /// The minimum number of free permits to keep.
     pub reserve: u32,
-    /// A connection came since the last [`PermitControl::clear_arrived`].
+    /// Whether a connection has arrived since the last [`PermitControl::clear_arrived`].
     pub arrived: bool,
 }
 
-/// The agent's view of the permits: what it reads and what it may change.
+/// The cluster agent's interface to the permits.
 pub trait PermitControl: Send + Sync {
-    /// Moves up to `most` keys to `out` that need the agent's attention.
-    fn drain(&self, most: usize, out: &mut Vec<CapKey>);
+    /// Moves up to `max` keys that need the agent's attention to `out`.
+    fn drain(&self, max: usize, out: &mut Vec<CapKey>);
 
-    /// The permits of `key`; `None` when this node does not use it (any more).
+    /// Returns the permits of `key`, or `None` if this node is not using it.
     fn usage(&self, key: CapKey) -> Option<PermitUsage>;
 
-    /// The agent knows of all connections that came to `key` until now.
+    /// Acknowledges all arrivals for `key` so far.
     fn clear_arrived(&self, key: CapKey);
 
-    /// `permits` more came, under a cap of `cap`.
+    /// Adds `permits` that were granted under the limit `cap`.
     fn add(&self, key: CapKey, cap: u32, permits: u32);
 
-    /// Keeps `keep` permits, or as many as are used; a client without any is forgotten.
+    /// Reduces the held permits to `keep`, but not below the number in use. A client with no
+    /// permits is removed.
     fn keep(&self, key: CapKey, keep: u32);
 
-    /// Whether other nodes wait for permits of `key`, so that each that comes free is to be
-    /// reported at once.
+    /// Sets whether other nodes are waiting for permits of `key`. If so, every release is reported
+    /// immediately.
     fn set_contended(&self, key: CapKey, contended: bool);
 
-    /// How many nodes share the caps.
+    /// Sets the number of live nodes.
     fn set_nodes(&self, alive: usize);
 
-    /// The owners have lost what was reported: every key needs the agent's attention.
+    /// Marks every key for the agent, because the owners have lost their state.
     fn mark_all(&self);
 
-    /// Has `wake` called when there is something to drain, on a worker's thread.
+    /// Registers `wake`, which is called on a worker thread when there are keys to drain.
     fn on_urgent(&self, _wake: Box<dyn Fn() + Send + Sync>) {}
 }
 
@@ -118,14 +120,14 @@ impl PermitControl for NoCluster {
     fn mark_all(&self) {}
 }
 
-/// The permits of a key that lives as long as the configuration names it, or a connection holds it.
+/// The permits of a long-lived key. It exists while the configuration or a connection refers to it.
 pub struct SharedCap {
     key: CapKey,
     cap: AtomicU32,
     count: AtomicU64,
     agent: Arc<AgentLink>,
-    /// Called when permits came: connections may wait for them.
-    more: OnceLock<Box<dyn Fn() + Send + Sync>>,
+    /// Called when permits are added, to wake queued connections.
+    on_added: OnceLock<Box<dyn Fn() + Send + Sync>>,
 }
 
 /// The permits of one client.
@@ -135,12 +137,12 @@ struct Client {
     cap: u32,
 }
 
-/// What the store and its shared caps exchange with the agent.
+/// The state that the store and its shared caps share with the agent.
 #[derive(Debug)]
 struct AgentLink {
     keys: Mutex<Vec<CapKey>>,
     wakeup: CoalescedWakeup,
-    /// How many nodes share the caps.
+    /// The number of live nodes.
     nodes: AtomicU32,
 }
 
@@ -170,7 +172,8 @@ impl Default for PermitStore {
 }
 
 impl PermitStore {
-    /// Sets the way to the owners; the first one stays. Without one, requests find no owner.
+    /// Sets the client for reaching key owners. Later calls are ignored. Until it is set, requests
+    /// return [`OwnerReply::Nobody`].
     pub fn set_owner_client(&self, owner_client: Arc<dyn OwnerClient>) {
         let _ = self.owner_client.set(owner_client);
     }
@@ -183,7 +186,7 @@ impl PermitStore {
         }
     }
 
-    /// The shared cap of `key`, the same one for as long as there is a reference to it.
+    /// Returns the shared cap for `key`, reusing the existing one if it is still referenced.
     pub fn shared_cap(&self, key: CapKey, cap: u32) -> Arc<SharedCap> {
         let mut shared = self.shared.lock();
         if let Some(shared_cap) = shared.get(&key).and_then(Weak::upgrade) {
@@ -196,20 +199,19 @@ impl PermitStore {
             cap: AtomicU32::new(cap),
             count: AtomicU64::new(0),
             agent: Arc::clone(&self.agent),
-            more: OnceLock::new(),
+            on_added: OnceLock::new(),
         });
         shared.insert(key, Arc::downgrade(&shared_cap));
         shared_cap
     }
 
-    /// One more connection of client `key` on a permit that is held; `false`: one has to be
-    /// requested.
+    /// Acquires a held permit for the client `key`. Returns `false` if one must be requested.
     pub fn acquire(&self, key: CapKey, cap: u32) -> bool {
         self.change(key, cap, PermitCount::acquire)
     }
 
-    /// One more connection of client `key` although no owner answers: as long as this node's even
-    /// share is not used up.
+    /// Acquires a permit for the client `key` when no owner responds, up to this node's equal
+    /// share.
     pub fn acquire_unconfirmed(&self, key: CapKey, cap: u32) -> bool {
         let even_share = self.agent.even_share(cap);
         let taken = self.change(key, cap, |count| count.acquire_unconfirmed(even_share));
@@ -217,7 +219,7 @@ impl PermitStore {
         taken
     }
 
-    /// A connection of client `key` ended.
+    /// Releases a permit of the client `key`.
     pub fn release(&self, key: CapKey) {
         let mut shard = self.shard(key).lock();
         let Some(client) = shard.get_mut(&key) else { return };
@@ -230,25 +232,25 @@ impl PermitStore {
         }
     }
 
-    /// As [`PermitStore::acquire_unconfirmed`], of a key that is not a client's.
+    /// Like [`PermitStore::acquire_unconfirmed`], for a shared cap.
     pub fn acquire_shared_unconfirmed(&self, shared_cap: &SharedCap) -> bool {
-        let most = self.agent.even_share(shared_cap.cap.load(Ordering::Relaxed));
-        let taken = shared_cap.change(|count| count.acquire_unconfirmed(most)).is_some();
+        let max = self.agent.even_share(shared_cap.cap.load(Ordering::Relaxed));
+        let taken = shared_cap.change(|count| count.acquire_unconfirmed(max)).is_some();
         self.unconfirmed.fetch_add(u64::from(taken), Ordering::Relaxed);
         taken
     }
 
-    /// Clients that are connected, or were a moment ago.
+    /// Returns the number of current and very recent clients.
     pub fn clients(&self) -> usize {
         self.clients.iter().map(|shard| shard.lock().len()).sum()
     }
 
-    /// Connections admitted without an owner's answer, since start.
+    /// Returns the total number of connections admitted without an owner's response.
     pub fn unconfirmed(&self) -> u64 {
         self.unconfirmed.load(Ordering::Relaxed)
     }
 
-    /// Permits held and used, of all keys together.
+    /// Returns the number of permits held and used, summed over all keys.
     pub fn sums(&self) -> (u64, u64) {
         let mut sums = (0, 0);
         let mut add = |count: PermitCount| {
@@ -264,7 +266,7 @@ impl PermitStore {
         sums
     }
 
-    /// Changes a client's count, which begins empty; returns whether that could be done.
+    /// Applies `change` to a client's count, which starts empty. Returns whether it succeeded.
     fn change(
         &self,
         key: CapKey,
@@ -291,7 +293,7 @@ impl PermitStore {
     }
 
     fn shard(&self, key: CapKey) -> &Mutex<HashMap<CapKey, Client>> {
-        // The key is a hash under a salt already.
+        // The key is already a salted hash.
         &self.clients[(key.key.0 >> 58) as usize % SHARDS]
     }
 
@@ -299,7 +301,7 @@ impl PermitStore {
         self.shared.lock().get(&key).and_then(Weak::upgrade)
     }
 
-    /// Changes the count of `key`, a shared cap's or a client's, without marking it for the agent.
+    /// Changes the count of a shared cap or client without marking it for the agent.
     fn update(&self, key: CapKey, change: impl Fn(PermitCount) -> PermitCount) {
         if let Some(shared_cap) = self.find_shared(key) {
             shared_cap.set(change);
@@ -316,17 +318,17 @@ impl PermitStore {
 }
 
 impl PermitControl for PermitStore {
-    fn drain(&self, most: usize, out: &mut Vec<CapKey>) {
+    fn drain(&self, max: usize, out: &mut Vec<CapKey>) {
         self.agent.wakeup.rearm();
         let mut keys = self.agent.keys.lock();
-        let (begin, taken) = (out.len(), keys.len().min(most));
+        let (start, taken) = (out.len(), keys.len().min(max));
         out.extend(keys.drain(..taken));
-        let more = !keys.is_empty();
+        let has_more = !keys.is_empty();
         drop(keys);
-        for key in &out[begin..] {
+        for key in &out[start..] {
             self.update(*key, |count| PermitCount { marked: false, ..count });
         }
-        if more {
+        if has_more {
             self.agent.wakeup.notify();
         }
     }
@@ -355,8 +357,8 @@ impl PermitControl for PermitStore {
             return;
         };
         shared_cap.set(|count| count.add(permits));
-        if let Some(more) = shared_cap.more.get() {
-            more();
+        if let Some(on_added) = shared_cap.on_added.get() {
+            on_added();
         }
     }
 
@@ -389,14 +391,14 @@ impl PermitControl for PermitStore {
 }
 
 impl AgentLink {
-    /// What this node may admit without an owner's answer: its part of the cap, rounded up.
+    /// Returns this node's equal share of `cap`, rounded up.
     fn even_share(&self, cap: u32) -> u32 {
         cap.div_ceil(self.nodes.load(Ordering::Relaxed))
     }
 
-    /// Permits of a cap that this node keeps free, at least.
+    /// Returns the minimum number of free permits that this node keeps.
     fn reserve(&self, cap: u32) -> u32 {
-        cap / self.nodes.load(Ordering::Relaxed).saturating_mul(RESERVE)
+        cap / self.nodes.load(Ordering::Relaxed).saturating_mul(RESERVE_DIVISOR)
     }
 
     fn mark(&self, key: CapKey) {
@@ -406,27 +408,27 @@ impl AgentLink {
 }
 
 impl SharedCap {
-    /// One more connection on a permit that is held; `false`: one has to be requested.
+    /// Acquires a held permit. Returns `false` if one must be requested.
     pub fn acquire(&self) -> bool {
         self.change(PermitCount::acquire).is_some()
     }
 
-    /// A connection ended.
+    /// Releases a permit.
     pub fn release(&self) {
         self.change(|count| Some(count.release()));
     }
 
-    /// Has `more` called when permits came. The first one stays.
-    pub fn on_more(&self, more: Box<dyn Fn() + Send + Sync>) {
-        let _ = self.more.set(more);
+    /// Registers a callback for when permits are added. Later calls are ignored.
+    pub fn on_more(&self, on_added: Box<dyn Fn() + Send + Sync>) {
+        let _ = self.on_added.set(on_added);
     }
 
-    /// The key of the cap.
+    /// Returns the key of the limit.
     pub fn key(&self) -> CapKey {
         self.key
     }
 
-    /// Connections that have a permit.
+    /// Returns the number of permits in use.
     pub fn used(&self) -> u32 {
         self.count().used
     }
@@ -440,7 +442,7 @@ impl SharedCap {
         let _ = self.count.fetch_update(Ordering::SeqCst, Ordering::SeqCst, changed);
     }
 
-    /// Sequentially consistent, for the queue of connections that wait for a backend: see there.
+    /// Sequential consistency prevents lost wakeups in `upstream::queue`.
     fn change(&self, change: impl Fn(PermitCount) -> Option<PermitCount>) -> Option<()> {
         let reserve = self.agent.reserve(self.cap.load(Ordering::Relaxed));
         let mut mark = false;
@@ -460,7 +462,7 @@ impl SharedCap {
 
 impl Drop for SharedCap {
     fn drop(&mut self) {
-        // The agent finds nothing there, and returns what was held.
+        // The agent will find that the key is gone and return its permits to the owner.
         self.agent.mark(self.key);
     }
 }

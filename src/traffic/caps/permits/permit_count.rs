@@ -1,29 +1,29 @@
-//! The permits of one key that this node holds, and those that are in use: two numbers that only
-//! make sense together, so they change together.
+//! The held and used permit counts of one key, packed so that they can be updated atomically.
 
-/// `used` ≤ `held`, always.
+/// Invariant: `used` ≤ `held`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct PermitCount {
     pub(super) used: u32,
     pub(super) held: u32,
-    /// Other nodes wait for permits of this key: each that comes free is to be reported at once.
+    /// Whether other nodes are waiting for permits, so that every release must be reported
+    /// immediately.
     pub(super) contended: bool,
-    /// A connection arrived since the agent last read the count.
+    /// Whether a connection has arrived since the agent last read the count.
     pub(super) arrived: bool,
-    /// The key is marked for the agent, which has not read it yet.
+    /// Whether the key is queued for the agent.
     pub(super) marked: bool,
 }
 
-/// The most permits of one key that can be counted; a cap above it is not reached by any node.
+/// The maximum count that fits in the packed form. No node reaches a higher limit in practice.
 pub(super) const MAX_PERMITS: u32 = (1 << 30) - 1;
 const ARRIVED: u64 = 1 << 61;
 const CONTENDED: u64 = 1 << 62;
 const MARKED: u64 = 1 << 63;
 
-/// How many permits to keep beyond those in use, so that the next connection need not wait: in
-/// proportion to them, and no fewer than `least`.
-pub(crate) fn spare(used: u32, least: u32) -> u32 {
-    (used / 4 + 1).min(64).max(least)
+/// Returns how many free permits to keep so that new connections need not wait. The number grows
+/// with `used` and is at least `min_reserve`.
+pub(crate) fn spare(used: u32, min_reserve: u32) -> u32 {
+    (used / 4 + 1).min(64).max(min_reserve)
 }
 
 impl PermitCount {
@@ -31,16 +31,16 @@ impl PermitCount {
         self.held - self.used
     }
 
-    /// One more connection, on a permit that is held.
+    /// Acquires a held permit.
     pub(super) fn acquire(self) -> Option<PermitCount> {
         (self.used < self.held).then(|| PermitCount { used: self.used + 1, arrived: true, ..self })
     }
 
-    /// One more connection without an owner's answer, as long as `most` are not reached.
-    pub(super) fn acquire_unconfirmed(self, most: u32) -> Option<PermitCount> {
+    /// Acquires a permit without the owner's confirmation, up to `max` in use.
+    pub(super) fn acquire_unconfirmed(self, max: u32) -> Option<PermitCount> {
         self.acquire().or_else(|| {
             let used = self.used + 1;
-            (used <= most.min(MAX_PERMITS)).then_some(PermitCount {
+            (used <= max.min(MAX_PERMITS)).then_some(PermitCount {
                 used,
                 held: used,
                 arrived: true,
@@ -49,30 +49,30 @@ impl PermitCount {
         })
     }
 
-    /// A connection ended.
+    /// Releases a permit.
     pub(super) fn release(self) -> PermitCount {
         PermitCount { used: self.used.saturating_sub(1), ..self }
     }
 
-    /// `more` permits arrived.
-    pub(super) fn add(self, more: u32) -> PermitCount {
-        PermitCount { held: self.held.saturating_add(more).min(MAX_PERMITS), ..self }
+    /// Adds `granted` held permits.
+    pub(super) fn add(self, granted: u32) -> PermitCount {
+        PermitCount { held: self.held.saturating_add(granted).min(MAX_PERMITS), ..self }
     }
 
-    /// Only `keep` are held from now on, or as many as are used.
+    /// Reduces the held permits to `keep`, but not below the number in use.
     pub(super) fn keep(self, keep: u32) -> PermitCount {
         PermitCount { held: self.held.min(keep.max(self.used)), ..self }
     }
 
-    /// Whether the agent should act: permits run out, or lie idle. `least` are kept to spare.
-    pub(super) fn needs_agent(self, least: u32) -> bool {
-        let spare = spare(self.used, least);
-        let short = self.free() < spare.div_ceil(2);
-        let many = self.free() > 2 * spare || self.used == 0;
-        short || many || self.contended && self.free() > 0
+    /// Whether the agent should fetch or return permits. `min_reserve` is the minimum reserve.
+    pub(super) fn needs_agent(self, min_reserve: u32) -> bool {
+        let spare = spare(self.used, min_reserve);
+        let too_few = self.free() < spare.div_ceil(2);
+        let too_many = self.free() > 2 * spare || self.used == 0;
+        too_few || too_many || self.contended && self.free() > 0
     }
 
-    /// Nothing is used and nothing is held.
+    /// Whether no permits are held.
     pub(super) fn is_empty(self) -> bool {
         self.held == 0
     }
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_count_survives_its_bits() {
+    fn packed_form_round_trips() {
         for used in [0, 1, 77, MAX_PERMITS] {
             for flags in 0..8 {
                 let (arrived, contended, marked) = (flags & 1 != 0, flags & 2 != 0, flags & 4 != 0);
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn never_more_is_used_than_held() {
+    fn used_never_exceeds_held() {
         let mut count = PermitCount::default().add(2);
         count = count.acquire().unwrap().acquire().unwrap();
         assert_eq!(count.acquire(), None);

@@ -6,7 +6,7 @@ fn key(n: u64) -> CapKey {
     CapKey { limit: LimitId(1), key: KeyHash(n.rotate_right(6)) }
 }
 
-/// Used, held and the cap.
+/// Returns the used permits, the held permits and the limit.
 fn usage(store: &PermitStore, key: CapKey) -> Option<(u32, u32, u32)> {
     store.usage(key).map(|PermitUsage { used, held, cap, .. }| (used, held, cap))
 }
@@ -18,7 +18,7 @@ fn drained(store: &PermitStore) -> Vec<CapKey> {
 }
 
 #[test]
-fn a_client_is_admitted_on_permits_that_are_held_and_only_on_them() {
+fn admission_requires_a_held_permit() {
     let store = PermitStore::default();
     assert!(!store.acquire(key(1), CAP));
     assert_eq!(store.clients(), 0, "a client that was not admitted leaves nothing behind");
@@ -29,7 +29,7 @@ fn a_client_is_admitted_on_permits_that_are_held_and_only_on_them() {
 }
 
 #[test]
-fn permits_in_use_are_never_taken_back_and_clients_without_any_are_forgotten() {
+fn used_permits_are_never_revoked_and_empty_clients_are_removed() {
     let store = PermitStore::default();
     store.add(key(1), CAP, 3);
     assert!(store.acquire(key(1), CAP));
@@ -41,7 +41,7 @@ fn permits_in_use_are_never_taken_back_and_clients_without_any_are_forgotten() {
 }
 
 #[test]
-fn a_key_is_marked_once_until_the_agent_has_drained_it() {
+fn key_is_marked_once_until_drained() {
     let store = PermitStore::default();
     let shared_cap = store.shared_cap(key(1), CAP);
     store.add(key(1), CAP, 3);
@@ -49,7 +49,7 @@ fn a_key_is_marked_once_until_the_agent_has_drained_it() {
     for _ in 0..3 {
         assert!(shared_cap.acquire() && store.acquire(key(2), CAP));
     }
-    // Both are marked by the connection that left too few.
+    // Both keys were marked when their free permits ran low.
     let mut marked = drained(&store);
     marked.sort();
     assert_eq!(marked, [key(1), key(2)]);
@@ -61,7 +61,7 @@ fn a_key_is_marked_once_until_the_agent_has_drained_it() {
 }
 
 #[test]
-fn of_a_large_cap_each_node_keeps_a_reserve_and_knows_whether_a_connection_arrived() {
+fn large_limit_keeps_a_reserve_and_tracks_arrivals() {
     let store = PermitStore::default();
     store.set_nodes(5);
     store.add(key(1), 8000, 100);
@@ -78,7 +78,7 @@ fn of_a_large_cap_each_node_keeps_a_reserve_and_knows_whether_a_connection_arriv
 }
 
 #[test]
-fn each_permit_that_comes_free_is_reported_while_other_nodes_wait_for_it() {
+fn every_release_is_reported_under_contention() {
     let store = PermitStore::default();
     let shared_cap = store.shared_cap(key(1), 15);
     store.add(key(1), 15, 10);
@@ -89,14 +89,14 @@ fn each_permit_that_comes_free_is_reported_while_other_nodes_wait_for_it() {
     shared_cap.release();
     drained(&store);
     shared_cap.release();
-    assert_eq!(drained(&store), [], "two of ten may lie about");
+    assert_eq!(drained(&store), [], "two free permits are within the reserve");
     store.set_contended(key(1), true);
     shared_cap.release();
     assert_eq!(drained(&store), [key(1)]);
 }
 
 #[test]
-fn without_an_owner_a_node_admits_its_even_share() {
+fn node_admits_an_equal_share_without_an_owner() {
     let store = PermitStore::default();
     store.set_nodes(4);
     let admitted = (0..20).filter(|_| store.acquire_unconfirmed(key(1), CAP)).count();
@@ -108,7 +108,7 @@ fn without_an_owner_a_node_admits_its_even_share() {
 }
 
 #[test]
-fn a_shared_cap_counts_on_for_a_new_reference_and_ends_with_the_last() {
+fn shared_cap_lives_until_its_last_reference_is_dropped() {
     let store = PermitStore::default();
     let before = store.shared_cap(key(1), 5);
     store.add(key(1), 5, 2);
@@ -122,7 +122,7 @@ fn a_shared_cap_counts_on_for_a_new_reference_and_ends_with_the_last() {
 }
 
 #[test]
-fn permits_that_come_are_announced() {
+fn adding_permits_calls_the_callback() {
     let store = PermitStore::default();
     let shared_cap = store.shared_cap(key(1), 5);
     let calls = Arc::new(AtomicU32::new(0));
@@ -135,7 +135,7 @@ fn permits_that_come_are_announced() {
 }
 
 #[test]
-fn counts_stay_consistent_while_threads_and_the_agent_change_them() {
+fn counts_stay_consistent_under_concurrency() {
     let store = PermitStore::default();
     let shared_cap = store.shared_cap(key(1), 8);
     let open = AtomicU32::new(0);
