@@ -6,9 +6,9 @@ pub(crate) mod client_watch;
 pub mod connect;
 pub mod descriptors;
 pub(crate) mod h2;
-pub mod listener;
 #[cfg(feature = "node")]
-mod machine;
+mod host;
+pub mod listener;
 pub mod options;
 #[cfg(feature = "node")]
 mod port_holder;
@@ -31,9 +31,9 @@ pub use client_hello::{ClientHello, ClientHelloError, read_hello};
 pub(crate) use client_watch::{ClientWatch, Received};
 pub use connect::{connect, is_out_of_ports, is_resource_exhaustion};
 pub use descriptors::{connections_for, raise_descriptor_limit};
-pub use listener::{PauseCause, Pauses, poll_accept};
 #[cfg(feature = "node")]
-pub(crate) use machine::{clock_is_synchronised, disk_space, monotonic_clock};
+pub(crate) use host::{clock_is_synchronised, disk_space, monotonic_clock};
+pub use listener::{PauseCause, Pauses, poll_accept};
 #[cfg(feature = "node")]
 pub(crate) use options::has_address;
 pub use options::{Keepalive, TcpOptions, bind_listener, bind_listeners, bind_udp};

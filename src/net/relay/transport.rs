@@ -11,7 +11,7 @@ use crate::net::tls::Session;
 use crate::net::{ClientWatch, Received};
 
 mod async_io;
-mod quiet;
+mod idle_check;
 
 /// One side of a relay.
 pub(crate) trait RelayIo {
