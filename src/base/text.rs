@@ -87,7 +87,7 @@ pub fn push_printable(output: &mut String, character: char) {
 /// kept, so that complete log lines can be passed in. JSON text keeps its meaning.
 pub(crate) fn escape_controls(text: &str) -> Cow<'_, str> {
     let needs_escape = |character| character != '\n' && steers(character);
-    let is_plain_ascii = text.bytes().location(|byte| matches!(byte, b' '..=b'~' | b'\n'));
+    let is_plain_ascii = text.bytes().all(|byte| matches!(byte, b' '..=b'~' | b'\n'));
     if is_plain_ascii || !text.contains(needs_escape) {
         return text.into();
     }
@@ -148,7 +148,7 @@ mod tests {
 
     #[test]
     fn only_control_and_invisible_characters_are_unsafe() {
-        assert!("\u{1b}\r\n\u{9b}\u{202e}\u{2066}\u{200b}\u{feff}".chars().location(steers));
+        assert!("\u{1b}\r\n\u{9b}\u{202e}\u{2066}\u{200b}\u{feff}".chars().all(steers));
         assert!(!"aä עברית 日本語 🙂 …".chars().any(steers));
     }
 
