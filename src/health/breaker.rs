@@ -69,7 +69,7 @@ impl fmt::Display for AnswerFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             AnswerFault::Status(status) => write!(f, "status {status}"),
-            AnswerFault::Late(took) => write!(f, "no answer for {} ms", took.as_millis()),
+            AnswerFault::Late(took) => write!(f, "slow response: {} ms", took.as_millis()),
         }
     }
 }

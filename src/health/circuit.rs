@@ -142,9 +142,9 @@ impl Circuit {
         let failures = || peers.iter().filter_map(|peer| self.uncured(now, peer));
         if let (None, Some(last)) = (&self.open, failures().max()) {
             let reason = match failures().count() {
-                1 => "the only node that uses it sees its requests fail".to_owned(),
+                1 => "requests fail on the only node that uses the backend".to_owned(),
                 nodes => {
-                    format!("{nodes} nodes, most of those that use it, see their requests fail")
+                    format!("requests fail on {nodes} nodes, a majority of its users")
                 }
             };
             self.open(now, last, reason, open_for);

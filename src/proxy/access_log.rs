@@ -122,7 +122,7 @@ impl Drop for AccessLog {
         self.queue.wakeup.notify_one();
         let Some(writer) = self.writer.lock().take() else { return };
         if writer.ended.recv_timeout(CLOSE_TIMEOUT) == Err(mpsc::RecvTimeoutError::Timeout) {
-            tracing::error!("the access log's output takes nothing: its last lines are lost");
+            tracing::error!("access log output is blocked; the last lines are lost");
             return;
         }
         // A panic of the writer is on stderr already.
@@ -153,7 +153,7 @@ fn write(queue: &LogQueue, plan: &AccessLogPlan, mut output: File) {
             match open(&plan.output) {
                 Ok(opened) => output = opened,
                 Err(error) => {
-                    tracing::error!(%error, "the access log cannot be reopened; the old file is written on")
+                    tracing::error!(%error, "cannot reopen the access log; still writing to the old file")
                 }
             }
         }
@@ -165,7 +165,7 @@ fn write(queue: &LogQueue, plan: &AccessLogPlan, mut output: File) {
             Err(error) => {
                 queue.dropped.fetch_add(batch.len() as u64, Relaxed);
                 if !mem::replace(&mut broken, true) {
-                    tracing::error!(%error, "the access log cannot be written; lines are dropped");
+                    tracing::error!(%error, "cannot write the access log; dropping lines");
                 }
             }
         }

@@ -132,7 +132,7 @@ pub struct ConnectionId {
 
 /// A text that is not a [`ConnectionId`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("it is no id of a connection, such as `1f-8c31d2aa`")]
+#[error("invalid connection ID; expected a value such as `1f-8c31d2aa`")]
 pub struct ConnectionIdError;
 
 impl ConnectionId {

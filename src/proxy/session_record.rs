@@ -199,7 +199,7 @@ impl SessionRecord {
                 client = %self.client,
                 fault = self.tls.as_ref().and_then(|tls| tls.fault.as_deref()),
                 unsaid,
-                "a session failed"
+                "session failed"
             );
         }
     }

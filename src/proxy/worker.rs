@@ -88,7 +88,7 @@ fn listen(
     let listener = match TcpListener::from_std(socket) {
         Ok(listener) => listener,
         Err(error) => {
-            tracing::error!(%address, %error, "a listener cannot be watched; this worker does not serve it");
+            tracing::error!(%address, %error, "cannot register the listener; this worker will not accept from it");
             return None;
         }
     };

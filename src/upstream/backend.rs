@@ -451,7 +451,7 @@ impl Lease {
         self.count_request((worker, began), (status, took));
         match &self.0.breaker {
             Some(_) => self.judge_request(began, Ok((status, took))),
-            None => self.judge_request(began, Err(&format_args!("it answered {status}"))),
+            None => self.judge_request(began, Err(&format_args!("status {status}"))),
         }
     }
 

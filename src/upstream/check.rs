@@ -66,7 +66,7 @@ impl From<Result<String, String>> for ProbeResult {
 impl From<io::Error> for ProbeResult {
     fn from(error: io::Error) -> Self {
         if net::is_out_of_ports(&error) {
-            return ProbeResult::Inconclusive("no local port is left to check it from".to_owned());
+            return ProbeResult::Inconclusive("no local port available for the check".to_owned());
         }
         let message = format!("connect: {error}");
         if net::is_resource_exhaustion(&error) {
@@ -97,7 +97,9 @@ pub(super) async fn check(
     target: Target<'_>,
     transport: &mut MysqlTransport,
 ) -> ProbeResult {
-    let Some(kind) = &plan.kind else { return ProbeResult::Good("checks are off".to_owned()) };
+    let Some(kind) = &plan.kind else {
+        return ProbeResult::Good("health checks are disabled".to_owned());
+    };
     let target = match plan.port {
         None => target,
         Some(port) => {
@@ -135,7 +137,7 @@ pub(super) async fn check(
     };
     // What was found holds, also when the time is over before the session has ended.
     let _ = tokio::time::timeout(plan.timeout, work).await;
-    found.unwrap_or_else(|| ProbeResult::Bad(format!("no answer in {}", Millis(plan.timeout))))
+    found.unwrap_or_else(|| ProbeResult::Bad(format!("timed out after {}", Millis(plan.timeout))))
 }
 
 /// Connects to the backend and sends the PROXY header, if it expects one.
@@ -234,14 +236,14 @@ async fn converse(
             }
         }
         if total >= MAX_BODY {
-            return Err("the answer is not as expected".to_owned());
+            return Err("expected response not found in the first 64 KiB".to_owned());
         }
         let room = (MAX_BODY - total) as u64;
         match (&mut *stream).take(room).read_buf(&mut received).await {
-            Ok(0) if total == 0 => return Err("it closed without an answer".to_owned()),
-            Ok(0) => return Err("it closed before the answer was as expected".to_owned()),
+            Ok(0) if total == 0 => return Err("connection closed without a response".to_owned()),
+            Ok(0) => return Err("connection closed before the expected response".to_owned()),
             Ok(read) => total += read,
-            Err(error) => return Err(format!("no answer: {error}")),
+            Err(error) => return Err(format!("read failed: {error}")),
         }
     }
 }
@@ -269,7 +271,7 @@ impl HttpProbe<'_> {
             .header(header::ACCEPT, "*/*")
             .header(header::CONNECTION, "close")
             .body(Empty::<Bytes>::new())
-            .map_err(|error| format!("cannot ask for `{}`: {error}", self.path))?;
+            .map_err(|error| format!("cannot build the request for `{}`: {error}", self.path))?;
         let (mut sender, connection) = http1::Builder::new()
             .max_buf_size(MAX_HEAD)
             .handshake(TokioIo::new(stream))
@@ -312,14 +314,14 @@ impl HttpProbe<'_> {
                     let from = read.len().saturating_sub(wanted.len());
                     read.extend_from_slice(&piece[..piece.len().min(room)]);
                     if contains(&read[from..], wanted.as_bytes()) {
-                        return Ok(format!("status {status}, body as expected"));
+                        return Ok(format!("status {status}, body matches"));
                     }
                 }
             }
         }
         match contains(&read, wanted.as_bytes()) {
-            true => Ok(format!("status {status}, body as expected")),
-            false => Err(format!("status {status}, body without the expected text")),
+            true => Ok(format!("status {status}, body matches")),
+            false => Err(format!("status {status}, expected text not found in the body")),
         }
     }
 }

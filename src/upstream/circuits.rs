@@ -101,12 +101,12 @@ impl PoolInner {
             counters.probe_right.lock().expire(now);
             let too_many = entry.health.error_rate.check(now, totals, breaker);
             let too_many = too_many.map(|RequestTotals { requests, failures }| {
-                format!("{failures} of {requests} requests to it failed")
+                format!("{failures} of {requests} requests failed")
             });
             // One that had to stay in use when it began to fail.
             let in_a_row = counters.failures_in_a_row.load(Ordering::Relaxed);
             let goes_on = (breaker.failures > 0 && in_a_row >= breaker.failures)
-                .then(|| format!("requests to it go on failing, {in_a_row} in a row"));
+                .then(|| format!("requests keep failing, {in_a_row} in a row"));
             let reason = too_many.or(goes_on);
             if counters.circuit().apply_peers(now, breaker.open_for) || reason.is_some() {
                 failing.push((counters, reason));
@@ -136,17 +136,18 @@ impl PoolInner {
             let opened = entry.backend.counters.circuit().with(|circuit| circuit.state(now));
             match (std::mem::replace(&mut entry.health.circuit_open, opened.is_some()), opened) {
                 (false, Some(opened)) => {
-                    let what = format!("gets no requests, its circuit is open: {}", opened.reason);
+                    let what =
+                        format!("has an open circuit and receives no requests: {}", opened.reason);
                     self.tell(EventKind::CircuitOpened, address, &what);
-                    tracing::warn!(%rule, %address, reason = opened.reason, "circuit of the backend is open");
+                    tracing::warn!(%rule, %address, reason = opened.reason, "backend circuit opened");
                 }
                 (true, None) => {
                     entry.health.slow_start.begin(now);
                     entry.health.error_rate.reset();
                     entry.backend.counters.circuit_closed(now);
-                    let what = "gets requests again, its circuit is closed: a probe went well";
+                    let what = "receives requests again: a probe succeeded and its circuit closed";
                     self.tell(EventKind::CircuitClosed, address, what);
-                    tracing::info!(%rule, %address, "circuit of the backend is closed: a probe went well");
+                    tracing::info!(%rule, %address, "backend circuit closed after a successful probe");
                 }
                 _ => {}
             }

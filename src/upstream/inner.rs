@@ -154,7 +154,7 @@ impl PoolInner {
         }
         if connections > 0 {
             let (rule, address) = (&self.plan.rule, counters.address);
-            tracing::info!(target: LOG, %rule, %address, connections, "live connections of the backend are cut");
+            tracing::info!(target: LOG, %rule, %address, connections, "closing active connections to the backend");
         }
     }
 
@@ -218,8 +218,12 @@ impl PoolInner {
             if entry.health.ejection.readmit(now) {
                 entry.health.slow_start.begin(now);
                 let (rule, address) = (&self.plan.rule, entry.address());
-                self.tell(EventKind::BackendReadmitted, address, "is back after its ejection");
-                tracing::info!(target: LOG, %rule, %address, "backend is taken back after its ejection");
+                self.tell(
+                    EventKind::BackendReadmitted,
+                    address,
+                    "is back in service after its ejection",
+                );
+                tracing::info!(target: LOG, %rule, %address, "backend ejection ended");
             }
         }
         self.tick_circuits(&mut state, now);
@@ -252,13 +256,13 @@ impl PoolInner {
                 self.apply_transition(
                     entry,
                     transition,
-                    "most of the nodes that check it say so",
+                    "reported by a majority of the nodes that check it",
                     now,
                 );
             }
             if effect.doubted {
                 let (rule, address) = (&self.plan.rule, entry.address());
-                tracing::info!(target: LOG, %rule, %address, "most peers see this backend down: half its weight, checked at once");
+                tracing::info!(target: LOG, %rule, %address, "most peers report the backend down; halving its weight and checking it now");
             }
             if effect.check_now {
                 entry.poke.notify_one();
@@ -298,9 +302,11 @@ impl PoolInner {
             let rule = &self.plan.rule;
             match set.panic() {
                 true => {
-                    tracing::warn!(target: LOG, %rule, "too few backends are healthy: all are used")
+                    tracing::warn!(target: LOG, %rule, "panic mode: too few healthy backends, using all backends")
                 }
-                false => tracing::info!(target: LOG, %rule, "enough backends are healthy again"),
+                false => {
+                    tracing::info!(target: LOG, %rule, "panic mode ended: enough backends are healthy")
+                }
             }
         }
         self.publisher.publish(set);
@@ -327,13 +333,13 @@ impl FailureObserver for PoolInner {
         tracing::debug!(target: LOG, %rule, %address, %reason, "request failed");
         let beyond = in_a_row.checked_sub(self.failures_allowed());
         if beyond.is_some_and(|beyond| beyond.is_multiple_of(EJECTION_RETRY)) {
-            let reason = format!("requests to it failed ({reason})");
+            let reason = format!("requests failed ({reason})");
             self.eject_failing(backend, &reason, in_a_row, time::now());
         }
     }
 
     fn sessions_ended_silently(&self, backend: &BackendCounters, clients: u32) {
-        let reason = "it ended sessions at once and without a byte";
+        let reason = "sessions closed immediately without data";
         self.eject_failing(backend, reason, clients, time::now());
     }
 }

@@ -105,13 +105,13 @@ impl Pool {
                 inner.reconcile(&mut state, index, &known, &mut inherited, inner.replaces, now);
                 if configured.address.literal().is_none() {
                     let work = resolved_backends::keep_resolved(Arc::clone(&inner), index);
-                    let task = Task(spawn_supervised("backend name keeper", work));
+                    let task = Task(spawn_supervised("backend DNS refresh", work));
                     state.sources[index]._task = Some(task);
                 }
             }
             inner.refresh(&mut state, now, true);
         }
-        let keeper = Task(spawn_supervised("pool keeper", keeper::run(Arc::clone(&inner))));
+        let keeper = Task(spawn_supervised("pool maintenance", keeper::run(Arc::clone(&inner))));
         Arc::new(Pool {
             inner,
             view,
@@ -290,7 +290,7 @@ impl Pool {
         if counters.delegated.load(Ordering::Relaxed) {
             self.inner.take_over_checks(counters, now);
         }
-        self.inner.eject_failing(counters, "it refused connections", in_a_row, now);
+        self.inner.eject_failing(counters, "connection attempts failed", in_a_row, now);
     }
 }
 

@@ -95,7 +95,7 @@ impl PoolInner {
         if named.error.is_none() {
             let (rule, name) = (&self.plan.rule, &self.plan.backends[source].address);
             let kept = named.backends.len();
-            tracing::warn!(target: LOG, %rule, %name, kept, reason = why, "backend name not resolved");
+            tracing::warn!(target: LOG, %rule, %name, kept, reason = why, "cannot resolve backend name");
         }
         named.pending = false;
         named.error = Some(why);
@@ -263,7 +263,7 @@ impl PoolInner {
 fn originator(plan: &OriginatePlan, backend: &Endpoint) -> Originator {
     let tls = Originator::new(plan, backend);
     if let Some(fault) = tls.fault() {
-        tracing::error!(target: LOG, %backend, %fault, "TLS to this backend cannot be set up");
+        tracing::error!(target: LOG, %backend, %fault, "cannot set up TLS to the backend");
     }
     tls
 }

@@ -284,7 +284,7 @@ impl Making {
                     drop(state);
                     let error = io::Error::new(
                         io::ErrorKind::Unsupported,
-                        "it ends each connection of HTTP/2 before a request",
+                        "the backend closes every HTTP/2 connection before the first request",
                     );
                     self.failed(http2_failed(&pool, &shared.backend, error, Duration::ZERO));
                 }
@@ -336,7 +336,7 @@ pub(super) async fn open(
     let error = match timeout(longest, opening).await {
         Ok(Ok(connection)) => return Ok(Opened::Shared(connection)),
         Ok(Err(error)) => error,
-        Err(_) => io::Error::new(io::ErrorKind::Unsupported, "it did not begin HTTP/2 in time"),
+        Err(_) => io::Error::new(io::ErrorKind::Unsupported, "HTTP/2 handshake timed out"),
     };
     Err(http2_failed(pool, backend, error, took + time::now().saturating_duration_since(began)))
 }

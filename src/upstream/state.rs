@@ -290,7 +290,9 @@ impl PoolState {
                     last_check: match &source.error {
                         Some(error) => error.clone(),
                         None if source.pending => String::new(),
-                        None => "has no address but that of another backend here".to_owned(),
+                        None => {
+                            "all of its addresses belong to other backends in this pool".to_owned()
+                        }
                     },
                     own: None,
                     votes: Vec::new(),

@@ -176,7 +176,7 @@ fn postgresql_is_asked_in_and_complains_of_nothing() {
     let checks = [("trusted", "type: postgresql"), ("guest", "type: postgresql, user: guest")];
     let node = node(server.address, &checks);
     wait_found(&node, "trusted", "up", "ready for queries");
-    wait_found(&node, "guest", "up", "asks for a password");
+    wait_found(&node, "guest", "up", "password requested");
     let said = server.said();
     let complaints = ["ERROR", "FATAL", "could not receive", "startup packet"];
     assert!(complaints.iter().all(|complaint| !said.contains(complaint)), "{said}");
@@ -219,8 +219,8 @@ fn redis_is_pinged_and_asked_for_its_role() {
     ];
     let node = node(server.address, &checks);
     wait_found(&node, "pinged", "up", "PONG");
-    wait_found(&node, "silent", "down", "write `password`");
+    wait_found(&node, "silent", "down", "set `password`");
     wait_found(&node, "wrong", "down", "WRONGPASS");
-    wait_found(&node, "primary", "up", "answered as expected");
-    wait_found(&node, "replica", "down", "no answer in 200 ms");
+    wait_found(&node, "primary", "up", "response matches");
+    wait_found(&node, "replica", "down", "timed out after 200 ms");
 }

@@ -72,7 +72,7 @@ fn a_lack_of_local_ports_condemns_no_backend() {
     let check_says = |name: &str| of(name)["last_check"].as_str().unwrap_or_default().to_owned();
     // Each check leaves a port that is closing for a minute.
     until("the checks have used all ports", SOON, || {
-        check_says("web").starts_with("no local port is left").then_some(())
+        check_says("web").starts_with("no local port available").then_some(())
     });
     assert!(check_says("six").contains("unreachable"), "{}", check_says("six"));
     assert_eq!(of("six")["state"], "down");

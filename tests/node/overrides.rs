@@ -582,7 +582,7 @@ async fn a_server_that_a_rule_has_by_its_name_or_its_address_is_not_added_by_the
     let world = World::start(host, &web_rule(host, &twice)).await;
     until("it is told", || async {
         let shown: Backends = world.view("/api/v1/backends").await;
-        let why = "has no address but that of another backend here";
+        let why = "all of its addresses belong to other backends in this pool";
         shown.backends[0].state == "up" && shown.backends[1].last_check == why
     })
     .await;

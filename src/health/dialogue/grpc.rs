@@ -30,11 +30,11 @@ pub fn read_grpc_health(body: &[u8]) -> Finding {
     };
     match message.and_then(status) {
         Some(1) => Finding::Up("SERVING".to_owned()),
-        Some(0) => Finding::Down("UNKNOWN: it does not know whether it serves".to_owned()),
+        Some(0) => Finding::Down("UNKNOWN: the server reports no serving status".to_owned()),
         Some(2) => Finding::Down("NOT_SERVING".to_owned()),
         Some(3) => Finding::Down("SERVICE_UNKNOWN".to_owned()),
-        Some(other) => Finding::Down(format!("it answered with the status {other}")),
-        None => Finding::Down("its answer is no HealthCheckResponse".to_owned()),
+        Some(other) => Finding::Down(format!("unknown serving status {other}")),
+        None => Finding::Down("invalid HealthCheckResponse".to_owned()),
     }
 }
 
@@ -108,11 +108,11 @@ mod tests {
         assert_eq!(said(&[8, 2]), "down: NOT_SERVING");
         assert_eq!(said(&[8, 3]), "down: SERVICE_UNKNOWN");
         assert!(said(&[]).starts_with("down: UNKNOWN"));
-        assert_eq!(said(&[8, 0x80, 1]), "down: it answered with the status 128");
+        assert_eq!(said(&[8, 0x80, 1]), "down: unknown serving status 128");
         // Fields of later versions of the protocol.
         assert_eq!(said(&[0x12, 2, 8, 2, 0x18, 9, 0x25, 1, 2, 3, 4, 8, 1]), "SERVING");
         for broken in [&[8][..], &[0x12, 9, 1], &[0], &[0x0f], &[0xff; 12]] {
-            assert!(said(broken).contains("no HealthCheckResponse"), "{broken:?}");
+            assert!(said(broken).contains("invalid HealthCheckResponse"), "{broken:?}");
         }
         for broken in [&b""[..], b"\0\0\0\0", b"\x01\0\0\0\0", b"\0\0\0\0\x03\x08\x01"] {
             assert!(matches!(read_grpc_health(broken), Finding::Down(_)), "{broken:?}");

@@ -111,13 +111,13 @@ impl Dialogue for MysqlLogin {
         let (number, payload) = match packet(received) {
             Ok(Some(packet)) => packet,
             Ok(None) => return Step::MORE,
-            Err(TooLong) => return down("it does not speak like MySQL"),
+            Err(TooLong) => return down("not a MySQL response"),
         };
         let used = 4 + payload.len();
         let answer =
             |content: &[u8]| Step::Continue { used, send: framed(number.wrapping_add(1), content) };
         let Some((kind, rest)) = payload.split_first() else {
-            return down("it does not speak like MySQL");
+            return down("not a MySQL response");
         };
         match (kind, &self.version) {
             (0xff, _) => {
@@ -131,7 +131,7 @@ impl Dialogue for MysqlLogin {
                 self.offers_tls = offers_tls(rest);
                 answer(&self.login())
             }
-            (_, None) => down("it does not speak like MySQL"),
+            (_, None) => down("not a MySQL response"),
             // Each command begins to count anew.
             (0, Some(_)) if !std::mem::replace(&mut self.logged_in, true) => {
                 Step::Continue { used, send: framed(0, NOTHING) }
@@ -142,9 +142,9 @@ impl Dialogue for MysqlLogin {
             },
             // The user has another way to log in, which takes an empty answer as well.
             (0xfe, _) if !std::mem::replace(&mut self.switched, true) => answer(&[]),
-            _ if self.logged_in => down("it does not speak like MySQL"),
+            _ if self.logged_in => down("not a MySQL response"),
             _ => Step::end(Finding::Down(format!(
-                "`{}` cannot log in without a password: the check needs a user that has none, and no rights",
+                "`{}` cannot log in without a password: use an account with no password and no privileges for the check",
                 self.user
             ))),
         }
@@ -188,7 +188,7 @@ fn framed(number: u8, content: &[u8]) -> Vec<u8> {
 /// What an error means; `rest` is its packet without the first byte.
 fn judge_error(rest: &[u8]) -> Finding {
     let Some((code, text)) = rest.split_first_chunk::<2>() else {
-        return Finding::Down("it answered with an error that has no number".to_owned());
+        return Finding::Down("error packet without an error code".to_owned());
     };
     let code = u16::from_le_bytes(*code);
     // The state is missing as long as the server does not know what its client speaks.

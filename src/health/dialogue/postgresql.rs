@@ -55,7 +55,7 @@ impl Dialogue for PostgresqlStartup {
                 b'E' => return Step::end(judge_error(content)),
                 // `AuthenticationOk`; every other one asks for something.
                 b'R' if content != [0; 4] => {
-                    return Step::end(Finding::Up("asks for a password".to_owned()));
+                    return Step::end(Finding::Up("password requested".to_owned()));
                 }
                 b'Z' => {
                     let finding = Finding::Up("ready for queries".to_owned());
@@ -63,7 +63,7 @@ impl Dialogue for PostgresqlStartup {
                 }
                 b'R' | b'S' | b'K' | b'N' | b'v' => {}
                 _ => {
-                    let text = "it does not speak like PostgreSQL";
+                    let text = "not a PostgreSQL response";
                     return Step::end(Finding::Down(text.to_owned()));
                 }
             }
@@ -75,7 +75,7 @@ impl Dialogue for PostgresqlStartup {
 /// Reads an error that is no message but a line of text; `used` bytes came before it.
 fn read_text(bytes: &[u8], used: usize) -> Step {
     let Some(text) = bytes.strip_prefix(b"E") else {
-        return Step::end(Finding::Down("it does not speak like PostgreSQL".to_owned()));
+        return Step::end(Finding::Down("not a PostgreSQL response".to_owned()));
     };
     match text.iter().position(|byte| matches!(byte, b'\n' | 0)) {
         None if text.len() < MOST_TEXT => Step::Continue { used, send: Vec::new() },
@@ -100,10 +100,10 @@ fn judge_error(content: &[u8]) -> Finding {
     match state {
         b"53300" => Finding::Full(text),
         // It would let others in: as `pg_isready` sees it, who we are is not its fault.
-        b"3D000" | b"42501" => Finding::Up(format!("answers: {text}")),
-        state if state.starts_with(b"28") => Finding::Up(format!("answers: {text}")),
+        b"3D000" | b"42501" => Finding::Up(format!("accepting connections: {text}")),
+        state if state.starts_with(b"28") => Finding::Up(format!("accepting connections: {text}")),
         // PostgreSQL reports this as 28000, but PgBouncer and CockroachDB use 08P01.
-        _ if demands_tls(&text) => Finding::Up(format!("answers: {text}")),
+        _ if demands_tls(&text) => Finding::Up(format!("accepting connections: {text}")),
         // Mostly 57P03: it is starting up, shutting down, or recovering.
         state => Finding::Down(format!("{text} ({})", shown(state))),
     }

@@ -49,7 +49,7 @@ impl Dialogue for RedisPing {
     fn read(&mut self, received: &[u8]) -> Step {
         let Some(end) = received.windows(2).position(|end| end == b"\r\n") else {
             return match received.len() > MOST_LINE {
-                true => Step::end(Finding::Down("it does not speak like Redis".to_owned())),
+                true => Step::end(Finding::Down("not a Redis response".to_owned())),
                 false => Step::MORE,
             };
         };
@@ -66,7 +66,7 @@ fn judge(line: &[u8], printable: impl Fn(&[u8]) -> String) -> Finding {
     let Some(error) = line.strip_prefix(b"-") else {
         return match line {
             b"+PONG" => Finding::Up("PONG".to_owned()),
-            _ => Finding::Down(format!("it answered `{}`", printable(line))),
+            _ => Finding::Down(format!("unexpected reply `{}`", printable(line))),
         };
     };
     let text = printable(error);
@@ -74,7 +74,9 @@ fn judge(line: &[u8], printable: impl Fn(&[u8]) -> String) -> Finding {
         return Finding::Full(text);
     }
     match error.starts_with(b"NOAUTH") {
-        true => Finding::Down("it wants a password: write `password` into the check".to_owned()),
+        true => {
+            Finding::Down("authentication required; set `password` in the health check".to_owned())
+        }
         // LOADING, MASTERDOWN, BUSY, WRONGPASS, DENIED: clients would get the same.
         false => Finding::Down(text),
     }

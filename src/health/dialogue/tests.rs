@@ -65,7 +65,7 @@ fn an_expected_text_may_come_in_pieces_and_behind_others() {
     let kind = text("INFO\r\n", "role:master");
     let (sent, finding) = converse(&kind, &[b"$99\r\nrole:rolerole:mas", b"ter\r\n"]);
     assert_eq!(sent, [b"INFO\r\n"]);
-    assert_eq!(finding, Some(Finding::Up("answered as expected".into())));
+    assert_eq!(finding, Some(Finding::Up("response matches".into())));
     assert_eq!(converse(&kind, &[b"role:slave\r\nrole:maste"]).1, None);
 }
 
@@ -87,9 +87,9 @@ fn what_keeps_redis_from_serving_is_said() {
     };
     let loading = b"-LOADING Redis is loading the dataset in memory\r\n";
     assert_eq!(down(None, loading), "LOADING Redis is loading the dataset in memory");
-    assert!(down(None, b"-NOAUTH Authentication required.\r\n").contains("write `password`"));
+    assert!(down(None, b"-NOAUTH Authentication required.\r\n").contains("set `password`"));
     assert!(down(Some("a"), b"-WRONGPASS invalid\r\n").starts_with("WRONGPASS"));
-    assert!(down(None, &[b'x'; 5000]).contains("does not speak"));
+    assert!(down(None, &[b'x'; 5000]).contains("not a Redis response"));
     let full = found(&redis(None), &[b"-ERR max number of clients reached\r\n"]);
     assert!(matches!(full, Finding::Full(_)));
     // A password where none is set: the node was changed, or is about to be.
@@ -183,7 +183,7 @@ fn postgresql_is_asked_in_and_told_to_end() {
     assert_eq!(finding, Some(Finding::Up("ready for queries".into())));
     // A password is asked for: nothing more is sent.
     let (sent, finding) = converse(&postgresql(), &[&pg(b'R', b"\0\0\0\x0aSCRAM-SHA-256\0\0")]);
-    assert_eq!((sent.len(), finding), (1, Some(Finding::Up("asks for a password".into()))));
+    assert_eq!((sent.len(), finding), (1, Some(Finding::Up("password requested".into()))));
 }
 
 #[test]
@@ -198,7 +198,7 @@ fn the_errors_of_postgresql_mean_what_they_say_of_others() {
         ("28P01", "password authentication failed"),
         ("3D000", "database \"app\" does not exist"),
     ] {
-        assert_eq!(error(state, text), Finding::Up(format!("answers: {text}")));
+        assert_eq!(error(state, text), Finding::Up(format!("accepting connections: {text}")));
     }
     let text = found(&postgresql(), &[b"Ecould not fork new process for connection: memory\n\0"]);
     assert!(matches!(text, Finding::Down(text) if text.starts_with("could not fork")));

@@ -21,7 +21,7 @@ impl Dialogue for TextExchange {
     fn read(&mut self, received: &[u8]) -> Step {
         let length = self.expect.len();
         if length == 0 || received.windows(length).any(|window| window == self.expect) {
-            return Step::end(Finding::Up("answered as expected".to_owned()));
+            return Step::end(Finding::Up("response matches".to_owned()));
         }
         // Its beginning may have come already.
         Step::Continue { used: received.len().saturating_sub(length - 1), send: Vec::new() }

@@ -34,20 +34,20 @@ pub struct BalancerBuilder {
 #[non_exhaustive]
 pub enum StartError {
     /// Its checks need one.
-    #[error("a balancer is started on a tokio runtime, and there is none here")]
+    #[error("no Tokio runtime; start the balancer from within a runtime")]
     NoRuntime,
     /// No backend was given.
-    #[error("a balancer needs a backend")]
+    #[error("no backends; add at least one")]
     NoBackend,
     /// The same backend again.
-    #[error("the backend `{0}` is given twice")]
+    #[error("backend `{0}` is listed twice")]
     Twice(Endpoint),
     /// No connection can be made to port 0.
-    #[error("the backend `{0}` has port 0")]
+    #[error("backend `{0}` has port 0")]
     NoPort(Endpoint),
     /// No token bucket.
     #[error(
-        "a rate of {rate} with a burst of {burst} is no limit: a rate is above 0, a burst is 1 or \
+        "invalid rate limit (rate {rate}, burst {burst}); the rate must be above 0 and the burst 1 or \
          more"
     )]
     NoQuota {

@@ -11,19 +11,19 @@ use crate::upstream::DialError;
 #[non_exhaustive]
 pub enum BalanceError {
     /// The client had gone before it was served, or went while it waited.
-    #[error("the client has gone: {0}")]
+    #[error("client disconnected: {0}")]
     ClientGone(#[source] io::Error),
     /// The client is over its rate.
-    #[error("over the rate limit; the next connection may come in {} ms", .retry_after.as_millis())]
+    #[error("rate limit exceeded; retry in {} ms", .retry_after.as_millis())]
     RateLimited {
         /// When there will be a token for this client, if none of its other connections takes it.
         retry_after: Duration,
     },
     /// None of the balancer's backends is among the allowed ones.
-    #[error("no backend may be used by this client")]
+    #[error("the client is not allowed to use any backend")]
     NotAllowed,
     /// None of the allowed backends can be used.
-    #[error("no backend can be used")]
+    #[error("no backend available")]
     NoBackend,
     /// All that may be used are full, and none had room in time.
     #[error(transparent)]

@@ -106,7 +106,7 @@ impl Authenticated {
                     identity = record.identity().unwrap_or("none"),
                     by = &*by,
                     unsaid,
-                    "a client may use no backend"
+                    "client is not authorized for any backend"
                 );
             }
             record.tls.get_or_insert_default().denied_by = Some(by);

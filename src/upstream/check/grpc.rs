@@ -30,7 +30,8 @@ pub(super) async fn probe(
     let request = match request {
         Ok(request) => request,
         Err(error) => {
-            return *found = Some(ProbeResult::Bad(format!("cannot call `{host}`: {error}")));
+            return *found =
+                Some(ProbeResult::Bad(format!("cannot build the request for `{host}`: {error}")));
         }
     };
     let handshake = Builder::new()
@@ -52,7 +53,7 @@ pub(super) async fn probe(
         ended = &mut connection => match (exchange.as_mut().now_or_never(), ended) {
             (Some(finding), _) => finding,
             (None, Err(error)) => Err(error),
-            (None, Ok(())) => Ok(Finding::Down("http/2: it closed without an answer".to_owned())),
+            (None, Ok(())) => Ok(Finding::Down("http/2: connection closed without a response".to_owned())),
         },
     };
     *found = Some(match finding {
@@ -75,7 +76,7 @@ async fn ask(
     let content_type = head.headers.get(header::CONTENT_TYPE);
     if !content_type.is_some_and(|value| is_grpc(value.as_bytes())) {
         let status = head.status.as_u16();
-        return Ok(Finding::Down(format!("status {status}, and no answer of gRPC")));
+        return Ok(Finding::Down(format!("status {status}, not a gRPC response")));
     }
     if let Some(failure) = failure(&head.headers) {
         return Ok(failure);
@@ -91,7 +92,7 @@ fn failure(fields: &HeaderMap) -> Option<Finding> {
     let words = match (status, message.unwrap_or_default()) {
         (GrpcStatus::Ok, _) => return None,
         (GrpcStatus::Unimplemented, message) if message.is_empty() => {
-            "it has no service grpc.health.v1.Health".to_owned()
+            "the server does not implement grpc.health.v1.Health".to_owned()
         }
         (_, message) => shown(message.as_bytes()),
     };

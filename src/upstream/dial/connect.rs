@@ -92,7 +92,7 @@ impl Pool {
                 let opened = connect_and_open(backend, preamble, &plan.tcp, &mut accepted);
                 match timeout(longest, Box::pin(opened)).await {
                     // The backend has accepted; what does not answer is its TLS.
-                    Err(_) if accepted => Ok(Err(broken_tls("the handshake was not done in time"))),
+                    Err(_) if accepted => Ok(Err(broken_tls("TLS handshake timed out"))),
                     result => result,
                 }
             };

@@ -10,28 +10,28 @@ use crate::net::is_resource_exhaustion;
 #[derive(Debug, thiserror::Error)]
 pub enum DialError {
     /// No backend can be used.
-    #[error("no backend can be used")]
+    #[error("no backend available")]
     NoBackend,
     /// None can be used, because circuits are open.
-    #[error("no backend can be used: requests to it have failed, and it is left alone for a while")]
+    #[error("no backend available: the circuit breaker is open")]
     CircuitOpen,
     /// The pool has as many requests as its breaker allows.
-    #[error("the backends have as many requests as they may")]
+    #[error("the circuit breaker's `max_requests` limit is reached")]
     MaxRequests,
     /// The client may use none of the pool's backends.
-    #[error("no backend may be used by this client")]
+    #[error("the client is not allowed to use any backend")]
     NotAllowed,
     /// All that may be used are full, and there is no queue.
-    #[error("all backends are full")]
+    #[error("all backends are at their connection limit")]
     Full,
     /// All are full and so is the queue.
-    #[error("all backends are full and so is the queue")]
+    #[error("all backends are at their connection limit and the queue is full")]
     QueueFull,
     /// No place came free within the queue's timeout.
-    #[error("no backend had room in time")]
+    #[error("timed out in the backend queue")]
     QueueTimeout,
     /// The last one tried could not be connected to.
-    #[error("cannot connect to {address} (backend {attempts} of those tried): {error}")]
+    #[error("cannot connect to {address} (attempt {attempts}): {error}")]
     Connect {
         /// The last one.
         address: BackendAddr,
@@ -43,7 +43,7 @@ pub enum DialError {
         took_us: u32,
     },
     /// The last one tried did not answer in time.
-    #[error("{address} did not answer in time (backend {attempts} of those tried)")]
+    #[error("timed out connecting to {address} (attempt {attempts})")]
     Timeout {
         /// The last one.
         address: BackendAddr,
@@ -53,7 +53,7 @@ pub enum DialError {
         took_us: u32,
     },
     /// The dial as a whole took too long.
-    #[error("no connection before the deadline")]
+    #[error("connect deadline exceeded")]
     Deadline,
 }
 

@@ -16,11 +16,11 @@ impl Selection<'_> {
         if let Some(cap) = &backend.probe_cap
             && !probe.acquire_right(pool.permits(), cap).await
         {
-            tracing::debug!(%rule, %address, "the right to probe the backend is not to be had");
+            tracing::debug!(%rule, %address, "probe postponed: permit not available");
             probe.postpone();
             return None;
         }
-        tracing::debug!(%rule, %address, "a request probes the backend");
+        tracing::debug!(%rule, %address, "sending a probe request to the backend");
         let probed = backend.probed(Box::new(probe));
         let lease = probed.take_place();
         if lease.is_some() || probed.shared_cap.is_none() {

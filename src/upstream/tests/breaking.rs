@@ -61,7 +61,7 @@ async fn errors_in_a_row_open_the_circuit_and_one_request_at_a_time_tries_it_aga
     assert!(open(&pool, bad.1));
     assert_eq!((state(&pool, bad.1), pool.snapshot().usable), (BackendState::Ejected, 1));
     let Some(CircuitStatus::Open(circuit)) = of(&pool, bad.1).circuit else { panic!() };
-    assert_eq!(circuit.reason, "requests to it failed (status 500), 3 in a row");
+    assert_eq!(circuit.reason, "requests failed (status 500), 3 in a row");
 
     until("a probe is due", || pool.is_probe_due()).await;
     let probe = place(&pool).await.unwrap();

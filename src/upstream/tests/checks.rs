@@ -155,7 +155,7 @@ async fn an_http_check_judges_by_status() {
 
 #[tokio::test]
 async fn an_http_check_judges_by_body_even_in_chunks_or_until_the_end() {
-    let expected = (BackendState::Up, "status 200, body as expected".to_owned());
+    let expected = (BackendState::Up, "status 200, body matches".to_owned());
     let chunked =
         "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n3\r\nall\r\n5\r\n good\r\n0\r\n\r\n";
     assert_eq!(http_check(chunked, Some("all good")).await, expected);
@@ -164,7 +164,7 @@ async fn an_http_check_judges_by_body_even_in_chunks_or_until_the_end() {
     let other = "HTTP/1.1 200 OK\r\ncontent-length: 3\r\n\r\nbad";
     let (state, message) = http_check(other, Some("good")).await;
     assert_eq!(state, BackendState::Down);
-    assert_eq!(message, "status 200, body without the expected text");
+    assert_eq!(message, "status 200, expected text not found in the body");
 }
 
 #[tokio::test]
@@ -192,7 +192,7 @@ async fn a_silent_http_backend_fails_its_check_in_time() {
     plan.check.timeout = Duration::from_millis(100);
     let pool = start(plan);
     pool.first_checks().await;
-    assert_eq!(of(&pool, silent.address).last_check, "no answer in 100 ms");
+    assert_eq!(of(&pool, silent.address).last_check, "timed out after 100 ms");
     assert_eq!(state(&pool, silent.address), BackendState::Down);
 }
 
@@ -324,7 +324,7 @@ async fn a_check_reaches_its_backend_as_clients_do_by_tls_and_with_a_proxy_heade
     let silent = Server::start().await;
     let (down, message) = first_result(tls_plan(silent.address, CheckKind::Tcp)).await;
     assert_eq!(down, BackendState::Down);
-    assert!(message.starts_with("no answer in"), "{message}");
+    assert!(message.starts_with("timed out after"), "{message}");
     let plain = self::http("HTTP/1.1 200 Fine\r\n\r\n").await;
     let mut other = tls_plan(tls_backend(false, None).await, CheckKind::Tcp);
     other.check.port = Some(plain.port());

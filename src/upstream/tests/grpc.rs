@@ -108,12 +108,12 @@ async fn the_words_of_a_grpc_check_say_what_else_came() {
         (bare(unknown), "NOT_FOUND: unknown service a"),
         (
             bare(&[GRPC, ("grpc-status", "12")]),
-            "UNIMPLEMENTED: it has no service grpc.health.v1.Health",
+            "UNIMPLEMENTED: the server does not implement grpc.health.v1.Health",
         ),
         (Reply { trailers: &[("grpc-status", "14")], ..SERVING }, "UNAVAILABLE"),
         (
             Reply { status: 404, ..bare(&[("content-type", "text/html")]) },
-            "status 404, and no answer of gRPC",
+            "status 404, not a gRPC response",
         ),
     ] {
         let (address, _) = server(reply).await;

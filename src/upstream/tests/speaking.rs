@@ -64,7 +64,7 @@ async fn a_database_is_spoken_to_and_its_session_ended_in_order() {
 async fn an_answer_is_compared_with_what_is_expected() {
     let kind = || CheckKind::Exchange { send: b"role\r\n".into(), expect: b"master".into() };
     let (status, ..) = checked_by(kind(), &[(b"\r\n", b"I am the master.")]).await;
-    assert_eq!((status.state, &*status.last_check), (BackendState::Up, "answered as expected"));
+    assert_eq!((status.state, &*status.last_check), (BackendState::Up, "response matches"));
     // One that never comes to the point, and one that says nothing.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -78,7 +78,7 @@ async fn an_answer_is_compared_with_what_is_expected() {
     let pool = start(PoolPlan { check: quick(kind()), ..plan(&[address]) });
     until("it is down", || state(&pool, address) == BackendState::Down).await;
     let said = || of(&pool, address).last_check;
-    until("it closed", || said() == "it closed without an answer").await;
+    until("it closed", || said() == "connection closed without a response").await;
 }
 
 /// A database with all connections taken serves those: taking it for down would cut off the leader for

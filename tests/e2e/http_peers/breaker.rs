@@ -123,8 +123,7 @@ fn one_request_at_a_time_from_three_nodes_tries_a_backend_that_fails() {
     let seen = load.stop();
     for node in &trio.nodes {
         let lines = |what: &str| node.log().matches(what).count();
-        let told =
-            ["circuit of the backend is open", "circuit of the backend is closed"].map(lines);
+        let told = ["backend circuit opened", "backend circuit closed"].map(lines);
         assert_eq!(told, [1, 1], "{}", node.log());
     }
     let failed = seen.len() - seen.answered();
