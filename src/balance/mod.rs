@@ -21,8 +21,6 @@ mod pick;
 mod rendezvous;
 mod sampler;
 mod selector;
-#[cfg(test)]
-mod simulated;
 mod smooth_wrr;
 mod tried;
 
@@ -69,3 +67,6 @@ pub struct WeightedBackend {
     /// Share of the traffic relative to the others; 0 takes none.
     pub weight: u32,
 }
+
+#[cfg(test)]
+mod simulated;

@@ -60,31 +60,6 @@ pub enum Activity {
     Relaying,
 }
 
-#[cfg(test)]
-impl LiveConnection {
-    /// One of TCP, of `client` in `slot`.
-    pub(super) fn sample(slot: u32, client: std::net::IpAddr) -> Self {
-        let listener = ListenAddr(([127, 0, 0, 1], 80).into());
-        LiveConnection {
-            id: ConnectionId::new(0, slot, listener, 0),
-            rule: "web".into(),
-            listener,
-            client: ClientAddr((client, 1000).into()),
-            backends: Vec::new(),
-            protocol: Protocol::Tcp,
-            activity: Activity::Relaying,
-            age: Duration::ZERO,
-            idle: None,
-            requests: None,
-            up: 0,
-            down: 0,
-            tls: None,
-            server_name: None,
-            identity: None,
-        }
-    }
-}
-
 impl Activity {
     /// As the API says it.
     pub fn label(self) -> &'static str {
@@ -160,6 +135,31 @@ impl FromStr for ConnectionId {
         };
         let (slot, digest) = text.split_once('-').ok_or(ConnectionIdError)?;
         Ok(ConnectionId { slot: hex(slot)?, digest: hex(digest)? })
+    }
+}
+
+#[cfg(test)]
+impl LiveConnection {
+    /// One of TCP, of `client` in `slot`.
+    pub(super) fn sample(slot: u32, client: std::net::IpAddr) -> Self {
+        let listener = ListenAddr(([127, 0, 0, 1], 80).into());
+        LiveConnection {
+            id: ConnectionId::new(0, slot, listener, 0),
+            rule: "web".into(),
+            listener,
+            client: ClientAddr((client, 1000).into()),
+            backends: Vec::new(),
+            protocol: Protocol::Tcp,
+            activity: Activity::Relaying,
+            age: Duration::ZERO,
+            idle: None,
+            requests: None,
+            up: 0,
+            down: 0,
+            tls: None,
+            server_name: None,
+            identity: None,
+        }
     }
 }
 

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::capped_idle::CappedIdle;
-use super::probe_right::ProbeRight;
+use super::probe_permit::ProbeRight;
 use super::request_cap::RequestCap;
 use super::session_health::{CutReason, Cuts, SilentEnds};
 use crate::balance::BackendLoad;
@@ -157,6 +157,11 @@ impl BackendCounters {
     fn failed(&self) -> u32 {
         self.count_failure();
         self.failures_in_a_row.fetch_add(1, Ordering::Relaxed).saturating_add(1)
+    }
+
+    /// Records a failure of any kind for the load-aware policies.
+    fn count_failure(&self) {
+        self.load.failures.failed(self.age(time::now()));
     }
 
     /// The circuit of the backend, which a breaker may open.

@@ -5,8 +5,8 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::kept::KeptBackend;
 use super::selection_order::SelectionOrder;
+use super::sticky::KeptBackend;
 use super::subset::{BackendFilter, SetInputs, Subset, SubsetCache};
 
 /// A pool's backends in their present order, published whole whenever health or addresses change.

@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
 
 use super::backend::Lease;
+use super::connect::{self, Connection, Preamble};
 use super::connections::Found;
+use super::error::DialError;
 use super::plan::BackendProtocol;
 use super::pool::Pool;
 use super::selection::{Choice, Selection, Waiting, WaitingDialError};
@@ -19,13 +21,7 @@ use crate::base::{ClientAddr, time};
 use crate::net::tls::Session;
 use crate::net::{MaybeTlsStream, MessageStream};
 
-mod connect;
-mod error;
 mod streams;
-
-pub(crate) use connect::Connection;
-pub use connect::Preamble;
-pub use error::DialError;
 
 /// A new connection to a backend.
 #[derive(Debug)]

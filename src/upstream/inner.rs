@@ -26,6 +26,13 @@ use crate::base::events::EventKind;
 use crate::base::{BackendKey, Publisher, time};
 use crate::health::{Transition, Verdict, Vote};
 
+mod backends;
+mod checker;
+mod circuits;
+
+pub(super) use backends::keep_resolved;
+pub(super) use circuits::{ProbeRequest, StartedProbe};
+
 /// Requests that fail in a row between two attempts to eject a backend that could not be ejected: a
 /// storm of them must not make the workers wait for each other at the pool's lock.
 const EJECTION_RETRY: u32 = 64;

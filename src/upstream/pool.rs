@@ -13,8 +13,9 @@ use tokio::sync::{Notify, watch};
 use super::backend::BackendCounters;
 use super::backend_set::BackendSet;
 use super::deps::PoolDeps;
-use super::dial::DialError;
-use super::inner::PoolInner;
+use super::error::DialError;
+use super::inner::{PoolInner, keep_resolved};
+use super::maintenance;
 use super::plan::PoolPlan;
 use super::queue::SharedQueue;
 use super::request_cap::RequestCap;
@@ -22,7 +23,6 @@ use super::session_health::CutReason;
 use super::state::{BackendEntry, BackendSource, Inherited, Task};
 use super::status::PoolStatus;
 use super::subset::{SetInputs, Subset};
-use super::{keeper, resolved_backends};
 use crate::balance::PickSeed;
 use crate::base::{Endpoint, View, publish_and_view, spawn_supervised, time};
 use crate::traffic::{PermitStore, RetryBudget};
@@ -104,14 +104,15 @@ impl Pool {
                 state.sources[index].pending = known.is_empty();
                 inner.reconcile(&mut state, index, &known, &mut inherited, inner.replaces, now);
                 if configured.address.literal().is_none() {
-                    let work = resolved_backends::keep_resolved(Arc::clone(&inner), index);
+                    let work = keep_resolved(Arc::clone(&inner), index);
                     let task = Task(spawn_supervised("backend DNS refresh", work));
                     state.sources[index]._task = Some(task);
                 }
             }
             inner.refresh(&mut state, now, true);
         }
-        let keeper = Task(spawn_supervised("pool maintenance", keeper::run(Arc::clone(&inner))));
+        let keeper =
+            Task(spawn_supervised("pool maintenance", maintenance::run(Arc::clone(&inner))));
         Arc::new(Pool {
             inner,
             view,
@@ -246,6 +247,29 @@ impl Pool {
     /// Whether all backends are down and connections to them are attempted anyway.
     pub(crate) fn is_last_resort(&self) -> bool {
         self.view.load().order().last_resort
+    }
+
+    /// Whether a request may be the probe of some backend.
+    pub(super) fn is_probe_due(&self) -> bool {
+        self.inner.probe_due.load(Ordering::Relaxed)
+    }
+
+    /// Whether there are as many requests as there may be.
+    pub(super) fn has_max_requests(&self) -> bool {
+        self.inner.request_cap.as_ref().is_some_and(|cap| cap.is_reached())
+    }
+
+    /// A request has come that may be sent again: a probe may wait for the next one.
+    pub(super) fn note_repeatable(&self) {
+        let inner = &self.inner;
+        if self.has_open_circuit() && !inner.repeatable_came.load(Ordering::Relaxed) {
+            inner.repeatable_came.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether a backend is left out because its circuit is open.
+    pub(super) fn has_open_circuit(&self) -> bool {
+        self.inner.open_circuits.load(Ordering::Relaxed) > 0
     }
 
     pub(super) fn view(&self) -> &View<BackendSet> {

@@ -15,8 +15,8 @@ use parking_lot::Mutex;
 
 use super::backend::{BackendCounters, Lease};
 use super::idle::IdleStream;
-use super::kept::KeptBackend;
 use super::pool::Pool;
+use super::sticky::KeptBackend;
 use crate::base::time;
 use crate::net::h2::SharedConnection;
 use crate::net::tls::OriginatePlan;

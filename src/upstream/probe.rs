@@ -12,8 +12,7 @@ use tokio::time::timeout;
 
 use super::backend::{BackendCounters, ProbeObserver};
 use super::inner::PoolInner;
-use super::probe_right::ProbeRight;
-use super::subset::BackendFilter;
+use super::probe_permit::ProbeRight;
 use crate::base::time;
 use crate::traffic::{OwnerReply, PermitStore, SharedCap};
 
@@ -21,17 +20,6 @@ use crate::traffic::{OwnerReply, PermitStore, SharedCap};
 const PATIENCE: Duration = Duration::from_millis(250);
 /// Requests for one permit: another node may be quicker to take what was granted.
 const TRIES: usize = 3;
-
-/// A request that may become a probe.
-#[derive(Clone, Copy)]
-pub(super) struct ProbeRequest<'a> {
-    /// The backends that it may use; `None`: all.
-    pub(super) only: Option<BackendFilter<'a>>,
-    /// By which consistent hashing chooses.
-    pub(super) key: u64,
-    /// It may be sent again when it fails.
-    pub(super) repeatable: bool,
-}
 
 /// A probe under way. Dropped without a result, it says nothing about the backend.
 #[derive(Debug)]

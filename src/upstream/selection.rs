@@ -11,17 +11,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::backend::{Lease, PoolBackend};
-use super::dial::DialError;
-use super::kept::KeptBackend;
+use super::error::DialError;
 use super::pool::Pool;
 use super::selection_order::{PlaceResult, SelectionOrder};
+use super::sticky::KeptBackend;
 use super::subset::{BackendFilter, Subset};
 use crate::balance::{PickSeed, Policy};
 use crate::base::{ClientAddr, id};
 
-mod kept;
 mod permits;
 mod probing;
+mod sticky;
 mod waiting;
 
 pub(crate) use waiting::{Waiting, WaitingDialError};

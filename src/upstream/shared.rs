@@ -21,7 +21,8 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::backend::{Lease, PoolBackend};
-use super::dial::{DialError, Preamble};
+use super::connect::Preamble;
+use super::error::DialError;
 use super::plan::BackendProtocol;
 use super::pool::Pool;
 use crate::base::{BackendAddr, time};

@@ -11,12 +11,13 @@ use tokio::task::JoinHandle;
 
 use super::backend::PoolBackend;
 use super::plan::PoolPlan;
-use super::status::{BackendState, BackendStatus, PoolStatus};
+use super::probe_permit::ProbeRight;
+use super::status::{BackendState, BackendStatus, CircuitStatus, PoolStatus};
 use super::verdict_entry::VerdictEntry;
 use crate::base::{BackendAddr, Endpoint};
 use crate::health::{
-    CheckKind, CombinedVerdict, Condition, Ejection, Eligibility, ErrorRate, HealthTracker,
-    RequestTotals, SlowStart, may_eject, most_out,
+    BreakerPlan, CheckKind, Circuit, CombinedVerdict, Condition, Ejection, Eligibility, ErrorRate,
+    HealthTracker, RequestTotals, SlowStart, may_eject, most_out,
 };
 use crate::http::RequestCounts;
 
@@ -161,6 +162,35 @@ impl BackendEntry {
             votes: tracker.votes().to_vec(),
             checked_here: plan.check.kind.is_some() && !tracker.delegated(),
             circuit: self.circuit_status(plan, now),
+        }
+    }
+
+    /// The circuit came with a pool that had it open already.
+    pub(super) fn inherit_circuit(&mut self, breaker: Option<&BreakerPlan>) {
+        let open = || self.backend.counters.circuit().with(|circuit| circuit.is_open());
+        let opens = breaker.is_some_and(BreakerPlan::opens);
+        let was_open = std::mem::replace(&mut self.health.circuit_open, opens && open());
+        if !opens {
+            if was_open {
+                // A breaker that is switched on again knows nothing of before.
+                self.backend.counters.circuit().with(|circuit| *circuit = Circuit::default());
+            }
+            // Other nodes may still have a breaker, and probe.
+            *self.backend.counters.probe_right.lock() = ProbeRight::default();
+        }
+    }
+
+    /// The state of its circuit; `None`: no breaker opens it.
+    fn circuit_status(&self, plan: &PoolPlan, now: Instant) -> Option<CircuitStatus> {
+        plan.breaker.filter(BreakerPlan::opens)?;
+        let open = self.backend.counters.circuit().with(|circuit| circuit.state(now));
+        Some(open.map_or(CircuitStatus::Closed, CircuitStatus::Open))
+    }
+
+    /// The backend was seen to come up by checks: a probe may tell more at once.
+    pub(super) fn hasten_probe(&self, now: Instant) {
+        if self.health.circuit_open {
+            self.backend.counters.circuit().with(|circuit| circuit.hasten_probe(now));
         }
     }
 }

@@ -3,12 +3,12 @@
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use super::DialError;
 use crate::base::time;
 use crate::net::h2::SharedConnection;
 use crate::net::{MessageStream, SharedStream};
 use crate::upstream::backend::{Lease, PoolBackend};
 use crate::upstream::connections::Found;
+use crate::upstream::error::DialError;
 use crate::upstream::plan::BackendProtocol;
 use crate::upstream::pool::Pool;
 use crate::upstream::selection::{Selection, WaitingDialError};

@@ -1,17 +1,22 @@
 //! The request that tries a backend whose circuit is open.
 
+use std::sync::Arc;
+
 use super::Selection;
 use crate::base::time;
 use crate::traffic::OwnerReply;
 use crate::upstream::backend::Lease;
-use crate::upstream::probe::ProbeRequest;
+use crate::upstream::inner::{ProbeRequest, StartedProbe};
+use crate::upstream::probe::Probe;
 
 impl Selection<'_> {
     /// A place at a backend that is to be probed, when it is time for that and this request may.
     pub(super) async fn probe(&mut self) -> Option<Lease> {
         let Selection { pool, only, pick, repeatable, .. } = *self;
         let request = ProbeRequest { only, key: pick.client, repeatable };
-        let (backend, probe) = pool.begin_probe(time::now(), request)?;
+        let StartedProbe { backend, number, open_for } =
+            pool.shared().begin_probe(time::now(), request)?;
+        let probe = Probe::new(Arc::downgrade(pool.shared()), &backend.counters, number, open_for);
         let (rule, address) = (&pool.plan().rule, backend.counters.address);
         if let Some(cap) = &backend.probe_cap
             && !probe.acquire_right(pool.permits(), cap).await

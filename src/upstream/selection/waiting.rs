@@ -10,7 +10,7 @@ use super::Selection;
 use crate::base::time;
 use crate::net::ClientWatch;
 use crate::upstream::backend::Lease;
-use crate::upstream::dial::DialError;
+use crate::upstream::error::DialError;
 use crate::upstream::plan::QueuePlan;
 use crate::upstream::queue::{PlaceRequest, QueueEntry, QueueFull, QueueReply};
 use crate::upstream::selection_order::PlaceResult;

@@ -22,24 +22,24 @@ use crate::net::tls::{OriginatePlan, Trust};
 use crate::net::{HeaderVersion, Resolver};
 use crate::traffic::Rates;
 
-mod breaking;
 mod caps;
+mod check_sharing;
 mod checks;
+mod circuit_breaker;
 mod dialing;
+mod dns;
 mod draining;
-mod ejecting;
+mod ejection;
 mod grpc;
 mod idle;
-mod keeping;
 mod last_resort;
-mod names;
-mod reloading;
-mod selecting;
-mod sharing;
-mod speaking;
+mod protocol_checks;
+mod queue;
+mod reload;
+mod selection;
+mod sticky;
 mod subsets;
-mod voting;
-mod waiting;
+mod votes;
 
 /// A backend that accepts and holds connections until it is stopped.
 struct Server {

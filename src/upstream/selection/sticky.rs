@@ -16,9 +16,9 @@ use super::{Selection, Waiting, WaitingDialError};
 use crate::base::{Endpoint, time};
 use crate::health::{Condition, Eligibility};
 use crate::upstream::backend::Lease;
-use crate::upstream::dial::DialError;
-use crate::upstream::kept::KeptBackend;
+use crate::upstream::error::DialError;
 use crate::upstream::pool::Pool;
+use crate::upstream::sticky::KeptBackend;
 use crate::upstream::subset::SetInputs;
 
 /// What became of a client's own backend.

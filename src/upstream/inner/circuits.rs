@@ -6,19 +6,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use super::backend::{BackendCounters, PoolBackend};
-use super::inner::PoolInner;
-use super::plan::PoolPlan;
-use super::pool::Pool;
-use super::probe::{Probe, ProbeRequest};
-use super::probe_right::ProbeRight;
-use super::state::{BackendEntry, PoolState};
-use super::status::CircuitStatus;
+use super::PoolInner;
 use crate::balance::{Policy, WeightedBackend, belongs_to};
 use crate::base::events::EventKind;
 use crate::base::{KeyHash, LimitId};
-use crate::health::{BreakerPlan, Circuit, CombinedVerdict, RequestTotals, most_out};
+use crate::health::{BreakerPlan, CombinedVerdict, RequestTotals, most_out};
 use crate::traffic::{CapKey, SharedCap};
+use crate::upstream::backend::{BackendCounters, PoolBackend};
+use crate::upstream::state::{BackendEntry, PoolState};
+use crate::upstream::subset::BackendFilter;
+
+/// The log target, which `log.level` filters can name.
+const LOG: &str = "tidegate::upstream::circuits";
 
 /// While a circuit is open, or a share of failures is counted, the pool looks this often.
 const LOOK: Duration = Duration::from_secs(1);
@@ -28,6 +27,25 @@ const UNREPEATABLE: Duration = Duration::from_secs(1);
 /// And so long, where clients belong to backends, for a client of this one.
 const STRANGER: Duration = Duration::from_secs(10);
 
+/// A request that may become a probe.
+#[derive(Clone, Copy)]
+pub(in crate::upstream) struct ProbeRequest<'a> {
+    /// The backends that it may use; `None`: all.
+    pub(in crate::upstream) only: Option<BackendFilter<'a>>,
+    /// By which consistent hashing chooses.
+    pub(in crate::upstream) key: u64,
+    /// It may be sent again when it fails.
+    pub(in crate::upstream) repeatable: bool,
+}
+
+/// A probe that the backend's circuit has admitted.
+pub(in crate::upstream) struct StartedProbe {
+    pub(in crate::upstream) backend: Arc<PoolBackend>,
+    /// Identifies the probe to the circuit.
+    pub(in crate::upstream) number: u64,
+    pub(in crate::upstream) open_for: Duration,
+}
+
 impl PoolInner {
     /// The breaker, when it opens circuits.
     fn breaker(&self) -> Option<&BreakerPlan> {
@@ -35,14 +53,14 @@ impl PoolInner {
     }
 
     /// Failures in a row after which something is to happen.
-    pub(super) fn failures_allowed(&self) -> u32 {
+    pub(in crate::upstream) fn failures_allowed(&self) -> u32 {
         let breaker = self.breaker().map(|breaker| breaker.failures);
         breaker.filter(|failures| *failures > 0).unwrap_or(self.plan.outlier.failures)
     }
 
     /// Opens the circuit of a backend after failures in a row, unless it must stay in use; whether that
     /// takes the place of an ejection.
-    pub(super) fn open_failing(
+    pub(in crate::upstream) fn open_failing(
         &self,
         counters: &BackendCounters,
         reason: &str,
@@ -67,14 +85,14 @@ impl PoolInner {
     }
 
     /// The right to probe a backend, where there may be other nodes.
-    pub(super) fn probe_cap(&self, backend: u64) -> Option<Arc<SharedCap>> {
+    pub(in crate::upstream) fn probe_cap(&self, backend: u64) -> Option<Arc<SharedCap>> {
         self.breaker().filter(|_| !self.deps.peers.alone())?;
         let limit = LimitId::of_rule(&self.plan.rule).part("probe");
         Some(self.deps.permits.shared_cap(CapKey { limit, key: KeyHash(backend) }, 1))
     }
 
     /// Something has happened to a circuit.
-    pub(super) fn circuits_changed(&self, now: Instant) {
+    pub(in crate::upstream) fn circuits_changed(&self, now: Instant) {
         let mut state = self.state.lock();
         if !state.closed {
             self.apply_circuits(&mut state, now);
@@ -84,7 +102,7 @@ impl PoolInner {
     }
 
     /// Applies what comes by time, and what the other nodes say.
-    pub(super) fn tick_circuits(&self, state: &mut PoolState, now: Instant) {
+    pub(in crate::upstream) fn tick_circuits(&self, state: &mut PoolState, now: Instant) {
         let Some(breaker) = self.breaker() else { return };
         if self.repeatable_came.swap(false, Ordering::Relaxed) {
             state.repeatable_at = Some(now);
@@ -139,7 +157,7 @@ impl PoolInner {
                     let what =
                         format!("has an open circuit and receives no requests: {}", opened.reason);
                     self.tell(EventKind::CircuitOpened, address, &what);
-                    tracing::warn!(%rule, %address, reason = opened.reason, "backend circuit opened");
+                    tracing::warn!(target: LOG, %rule, %address, reason = opened.reason, "backend circuit opened");
                 }
                 (true, None) => {
                     entry.health.slow_start.begin(now);
@@ -147,7 +165,7 @@ impl PoolInner {
                     entry.backend.counters.circuit_closed(now);
                     let what = "receives requests again: a probe succeeded and its circuit closed";
                     self.tell(EventKind::CircuitClosed, address, what);
-                    tracing::info!(%rule, %address, "backend circuit closed after a successful probe");
+                    tracing::info!(target: LOG, %rule, %address, "backend circuit closed after a successful probe");
                 }
                 _ => {}
             }
@@ -160,7 +178,11 @@ impl PoolInner {
     }
 
     /// When circuits change by time alone.
-    pub(super) fn next_circuit_change(&self, state: &PoolState, now: Instant) -> Option<Instant> {
+    pub(in crate::upstream) fn next_circuit_change(
+        &self,
+        state: &PoolState,
+        now: Instant,
+    ) -> Option<Instant> {
         let breaker = self.breaker()?;
         let mut open = state.backends().filter(|entry| entry.health.circuit_open).peekable();
         let look = (breaker.error_rate.is_some() || open.peek().is_some()).then(|| now + LOOK);
@@ -170,50 +192,23 @@ impl PoolInner {
         });
         probes.chain(look).min()
     }
-}
 
-impl Pool {
     /// Begins to probe a backend with `request`, if it is time for one. Until the probe has ended no other
     /// begins here.
-    pub(super) fn begin_probe(
+    pub(in crate::upstream) fn begin_probe(
         &self,
         now: Instant,
         request: ProbeRequest<'_>,
-    ) -> Option<(Arc<PoolBackend>, Probe)> {
-        let inner = self.shared();
-        let open_for = inner.breaker()?.open_for;
+    ) -> Option<StartedProbe> {
+        let open_for = self.breaker()?.open_for;
         // Whoever holds the lock may be another request that begins it.
-        let mut state = inner.state.try_lock()?;
-        let suits = |entry: &&BackendEntry| state.suits(entry, &request, inner, now);
-        let entry = state.to_probe(inner, now).find(suits)?;
+        let mut state = self.state.try_lock()?;
+        let suits = |entry: &&BackendEntry| state.suits(entry, &request, self, now);
+        let entry = state.to_probe(self, now).find(suits)?;
         let backend = Arc::clone(&entry.backend);
         let number = backend.counters.circuit().with(|circuit| circuit.begin_probe(now))?;
-        let probe = Probe::new(Arc::downgrade(inner), &backend.counters, number, open_for);
-        inner.apply_circuits(&mut state, now);
-        Some((backend, probe))
-    }
-
-    /// Whether a request may be the probe of some backend.
-    pub(super) fn is_probe_due(&self) -> bool {
-        self.shared().probe_due.load(Ordering::Relaxed)
-    }
-
-    /// Whether there are as many requests as there may be.
-    pub(super) fn has_max_requests(&self) -> bool {
-        self.shared().request_cap.as_ref().is_some_and(|cap| cap.is_reached())
-    }
-
-    /// A request has come that may be sent again: a probe may wait for the next one.
-    pub(super) fn note_repeatable(&self) {
-        let inner = self.shared();
-        if self.has_open_circuit() && !inner.repeatable_came.load(Ordering::Relaxed) {
-            inner.repeatable_came.store(true, Ordering::Relaxed);
-        }
-    }
-
-    /// Whether a backend is left out because its circuit is open.
-    pub(super) fn has_open_circuit(&self) -> bool {
-        self.shared().open_circuits.load(Ordering::Relaxed) > 0
+        self.apply_circuits(&mut state, now);
+        Some(StartedProbe { backend, number, open_for })
     }
 }
 
@@ -290,36 +285,5 @@ impl PoolState {
                 && entry.combined_verdict(&pool.plan) != CombinedVerdict::Bad
                 && entry.backend.counters.circuit().with(|c| c.next_probe()).is_some_and(due)
         })
-    }
-}
-
-impl BackendEntry {
-    /// The circuit came with a pool that had it open already.
-    pub(super) fn inherit_circuit(&mut self, breaker: Option<&BreakerPlan>) {
-        let open = || self.backend.counters.circuit().with(|circuit| circuit.is_open());
-        let opens = breaker.is_some_and(BreakerPlan::opens);
-        let was_open = std::mem::replace(&mut self.health.circuit_open, opens && open());
-        if !opens {
-            if was_open {
-                // A breaker that is switched on again knows nothing of before.
-                self.backend.counters.circuit().with(|circuit| *circuit = Circuit::default());
-            }
-            // Other nodes may still have a breaker, and probe.
-            *self.backend.counters.probe_right.lock() = ProbeRight::default();
-        }
-    }
-
-    /// The state of its circuit; `None`: no breaker opens it.
-    pub(super) fn circuit_status(&self, plan: &PoolPlan, now: Instant) -> Option<CircuitStatus> {
-        plan.breaker.filter(BreakerPlan::opens)?;
-        let open = self.backend.counters.circuit().with(|circuit| circuit.state(now));
-        Some(open.map_or(CircuitStatus::Closed, CircuitStatus::Open))
-    }
-
-    /// The backend was seen to come up by checks: a probe may tell more at once.
-    pub(super) fn hasten_probe(&self, now: Instant) {
-        if self.health.circuit_open {
-            self.backend.counters.circuit().with(|circuit| circuit.hasten_probe(now));
-        }
     }
 }

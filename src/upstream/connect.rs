@@ -8,12 +8,12 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::DialError;
+use super::backend::{Lease, PoolBackend};
+use super::error::DialError;
+use super::pool::Pool;
 use crate::base::{BackendAddr, time};
 use crate::net::tls::Session;
 use crate::net::{self, MaybeTlsStream, TcpOptions};
-use crate::upstream::backend::{Lease, PoolBackend};
-use crate::upstream::pool::Pool;
 
 /// The first bytes that a backend gets.
 #[derive(Clone, Copy, Debug, Default)]
@@ -66,7 +66,7 @@ impl Pool {
 
     /// As [`Pool::connect`], for more than one request.
     #[expect(clippy::manual_async_fn, reason = "memory per dial")]
-    pub(in crate::upstream) fn connect_to<'a>(
+    pub(super) fn connect_to<'a>(
         &'a self,
         backend: &'a PoolBackend,
         preamble: Preamble<'a>,

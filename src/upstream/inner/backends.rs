@@ -9,16 +9,16 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
 
-use super::backend::{BackendCounters, PlaceObserver as _, PoolBackend};
+use super::PoolInner;
 use super::checker;
-use super::inner::PoolInner;
-use super::state::{BackendEntry, BackendHealth, Inherited, PoolState, Task};
-use super::verdict_entry::VerdictEntry;
 use crate::balance::Policy;
 use crate::base::{BackendKey, Endpoint, KeyHash, id, spawn_supervised, time};
 use crate::health::BreakerPlan;
 use crate::net::tls::{OriginatePlan, Originator};
 use crate::traffic::{AdaptiveCap, CapKey, Pacer};
+use crate::upstream::backend::{BackendCounters, PlaceObserver as _, PoolBackend};
+use crate::upstream::state::{BackendEntry, BackendHealth, Inherited, PoolState, Task};
+use crate::upstream::verdict_entry::VerdictEntry;
 
 /// What `log.level` knows the events of this file by.
 const LOG: &str = "tidegate::upstream::core";
@@ -31,7 +31,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(10);
 
 /// Resolves the name of a source, by its index, again and again. A failure changes nothing, and the
 /// failure of one address family nothing of its addresses.
-pub(super) async fn keep_resolved(inner: Arc<PoolInner>, source: usize) {
+pub(in crate::upstream) async fn keep_resolved(inner: Arc<PoolInner>, source: usize) {
     let host = &inner.plan.backends[source].address.host;
     // The name's own list, not that of its backends: an address that another name has as well may
     // stand there.
@@ -64,7 +64,12 @@ impl PoolInner {
     }
 
     /// Applies the addresses that a name has now.
-    pub(super) fn resolved(self: &Arc<Self>, source: usize, addresses: &[IpAddr], now: Instant) {
+    pub(in crate::upstream) fn resolved(
+        self: &Arc<Self>,
+        source: usize,
+        addresses: &[IpAddr],
+        now: Instant,
+    ) {
         let mut state = self.state.lock();
         if state.closed {
             return;
@@ -88,7 +93,7 @@ impl PoolInner {
     }
 
     /// Records that a name could not be resolved: the addresses that it had stay.
-    pub(super) fn unresolved(&self, source: usize, why: String, now: Instant) {
+    pub(in crate::upstream) fn unresolved(&self, source: usize, why: String, now: Instant) {
         let mut state = self.state.lock();
         // A query under way outlives its pool by a moment.
         let Some(named) = state.sources.get_mut(source) else { return };
@@ -105,7 +110,7 @@ impl PoolInner {
     /// Gives a source exactly the `wanted` addresses; returns whether that changed it. An address
     /// that another source has already is left to that one. A backend that leaves keeps its live
     /// connections and gets no more.
-    pub(super) fn reconcile(
+    pub(in crate::upstream) fn reconcile(
         self: &Arc<Self>,
         state: &mut PoolState,
         source: usize,

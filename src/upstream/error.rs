@@ -98,7 +98,7 @@ impl DialError {
     }
 
     /// The same for another request that has waited for the same connect.
-    pub(in crate::upstream) fn copy(&self) -> Self {
+    pub(super) fn copy(&self) -> Self {
         match self {
             DialError::Connect { address, error, attempts, took_us } => {
                 let error = match error.raw_os_error() {

@@ -9,10 +9,10 @@ use rand::{RngExt, SeedableRng};
 use tokio::sync::Notify;
 use tokio::time::sleep_until;
 
-use super::backend::PoolBackend;
-use super::check::{MysqlTransport, Target, check};
-use super::inner::PoolInner;
+use super::PoolInner;
 use crate::base::time;
+use crate::upstream::backend::PoolBackend;
+use crate::upstream::check::{MysqlTransport, Target, check};
 
 /// Least pause between two checks of a backend, whatever the plan says.
 const MIN_INTERVAL: Duration = Duration::from_millis(10);

@@ -6,7 +6,7 @@
 
 use std::time::Instant;
 
-use super::backend::{BackendCounters, Lease};
+use super::backend::Lease;
 use crate::base::time;
 use crate::traffic::{Ending, Tells};
 
@@ -71,12 +71,5 @@ impl Lease {
         if adaptive.end(now, ending, load.own(), load.elsewhere()) {
             self.counters().observer.place_freed();
         }
-    }
-}
-
-impl BackendCounters {
-    /// It failed to do what was asked of it, in whatever way.
-    pub(super) fn count_failure(&self) {
-        self.load.failures.failed(self.age(time::now()));
     }
 }
