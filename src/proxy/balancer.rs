@@ -7,7 +7,7 @@
 //! ```
 
 mod builder;
-mod fault;
+mod error;
 
 use std::io;
 use std::net::SocketAddr;
@@ -18,7 +18,7 @@ use std::time::Duration;
 use socket2::SockRef;
 
 pub use builder::{BalancerBuilder, StartError};
-pub use fault::BalanceError;
+pub use error::BalanceError;
 
 use crate::base::{ClientAddr, Endpoint, time};
 use crate::net::{self, ByteCounter, MaybeTlsStream, RelayOptions};
@@ -30,7 +30,7 @@ use crate::upstream::{
 use super::admission::decide;
 use super::outcome::Outcome;
 use super::refusal::Refusal;
-use super::session_watch::ended_silently;
+use super::tcp::ended_silently;
 
 /// Spreads connections over backends, for use from Rust: without configuration, listener or
 /// cluster.

@@ -10,13 +10,10 @@
 //! `connection` has the steps of a connection in one short function. `balancer` does the same for
 //! programs that accept their connections themselves.
 
-mod accept;
 pub mod access_log;
-mod admission;
 pub mod auth_plan;
 pub mod balancer;
 mod connection;
-mod handshake;
 #[doc(hidden)]
 pub mod http;
 pub mod http_plan;
@@ -29,12 +26,14 @@ mod registry;
 mod retry_counts;
 mod rule;
 mod session_record;
-mod session_watch;
 mod stats;
 mod survey;
+mod tcp;
 mod worker;
 mod worker_context;
 mod workers;
+
+use listener::admission;
 
 pub use crate::base::PhaseHistogram;
 pub use crate::http::{LatencyCounts, RequestCounts, RequestStats};

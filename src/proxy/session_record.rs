@@ -10,7 +10,7 @@ use crate::base::{BackendAddr, ClientAddr, time};
 use crate::net::ByteCounter;
 
 use super::access_log::{Record, TlsDetails};
-use super::listener::ListenerContext;
+use super::listener::context::ListenerContext;
 use super::outcome::{Level, Outcome, Reason, Side};
 use super::rule::Rule;
 use super::stats::Phase;

@@ -10,8 +10,8 @@ use tokio::task::JoinHandle;
 
 use crate::base::{DrainWatch, Draining, ListenAddr};
 
-use super::accept::accept;
-use super::listener::ListenerContext;
+use super::listener::accept::accept;
+use super::listener::context::ListenerContext;
 use super::worker_context::WorkerContext;
 
 /// A command of the node to a worker.

@@ -5,10 +5,9 @@ use std::net::{IpAddr, Ipv4Addr};
 use crate::http::client::{Connection, Scheme};
 use crate::net::{HeaderVersion, MaybeTlsStream, MessageStream};
 use crate::proxy::http::{ClientFacts, ClientProtocol, HttpClient, ProxyFacts};
+use crate::proxy::listener::client::{Admitted, Authenticated, Client};
 use crate::proxy::session_record::SessionRecord;
 use crate::upstream::PrivateConnections;
-
-use super::{Admitted, Authenticated, Client};
 
 impl Authenticated {
     /// The client of a rule that reads requests. Its handshake is over.

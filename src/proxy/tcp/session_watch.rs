@@ -7,8 +7,8 @@ use crate::base::time;
 use crate::net::{ByteCounter, MaybeTlsStream, RelayEnd};
 use crate::upstream::{CutReason, Lease};
 
-use super::live_connection::Activity;
-use super::session_record::SessionRecord;
+use crate::proxy::live_connection::Activity;
+use crate::proxy::session_record::SessionRecord;
 
 /// A backend that ends a session within this, without a byte, has not served it.
 const AT_ONCE: Duration = Duration::from_secs(1);
@@ -60,6 +60,10 @@ impl ByteCounter for SessionWatch<'_> {
 
 /// Whether the backend has ended a session that got no byte from it as one does that serves nobody:
 /// before `client` had ended its half, and at once. The session has `lasted` so long.
-pub(super) fn ended_silently(end: &RelayEnd, client: &MaybeTlsStream, lasted: Duration) -> bool {
+pub(in crate::proxy) fn ended_silently(
+    end: &RelayEnd,
+    client: &MaybeTlsStream,
+    lasted: Duration,
+) -> bool {
     lasted < AT_ONCE && end.is_by_backend(client)
 }

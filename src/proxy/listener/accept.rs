@@ -19,10 +19,11 @@ use tokio::time::sleep;
 use crate::base::{ClientAddr, time};
 use crate::net::{self, PauseCause};
 
-use super::connection::{Accepted, serve};
-use super::listener::ListenerContext;
-use super::rule::Rule;
-use super::session_record::SessionRecord;
+use super::client::Accepted;
+use super::context::ListenerContext;
+use crate::proxy::connection::serve;
+use crate::proxy::rule::Rule;
+use crate::proxy::session_record::SessionRecord;
 
 /// Connections taken per wake-up, before those taken get their turn.
 const BATCH: usize = 32;
@@ -40,7 +41,7 @@ enum Event {
 }
 
 /// Accepts until `stop` is sent; then accepts what still waits in the queue, and closes.
-pub(super) async fn accept(
+pub(in crate::proxy) async fn accept(
     listener: TcpListener,
     context: Arc<ListenerContext>,
     mut stop: oneshot::Receiver<()>,

@@ -15,10 +15,10 @@ use crate::net::client_hello::{ClientHello, ClientHelloError, read_hello};
 use crate::net::proxy_header::{self, Header, HeaderFault};
 use crate::net::tls::{HandshakeFault, Session, Terminator};
 
-use super::access_log::TlsDetails;
-use super::listener::EvictionNotice;
-use super::outcome::{Outcome, Reason, Side};
-use super::rule::RuleTls;
+use super::context::EvictionNotice;
+use crate::proxy::access_log::TlsDetails;
+use crate::proxy::outcome::{Outcome, Reason, Side};
+use crate::proxy::rule::RuleTls;
 
 /// Rules without TLS wait this long for a PROXY header.
 pub(super) const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -80,22 +80,22 @@ pub(super) fn answer_plain_request(stream: &TcpStream, came: &[u8]) -> bool {
 
 /// What TLS has shown of a client.
 #[derive(Default)]
-pub(super) struct ClientTls {
-    pub(super) server_name: Option<String>,
+pub(in crate::proxy) struct ClientTls {
+    pub(in crate::proxy) server_name: Option<String>,
     /// The protocols that it offers, in its order of preference, or where TLS ends here the one
     /// agreed on.
-    pub(super) alpn: Vec<Vec<u8>>,
-    pub(super) identity: Option<Identity>,
+    pub(in crate::proxy) alpn: Vec<Vec<u8>>,
+    pub(in crate::proxy) identity: Option<Identity>,
     /// Where TLS ends here.
-    pub(super) session: Option<Box<Session>>,
+    pub(in crate::proxy) session: Option<Box<Session>>,
 }
 
 /// What is known of a client whose handshake failed: for the log.
 #[derive(Default)]
 pub(super) struct PartialHandshake {
-    pub(super) server_name: Option<String>,
+    pub(in crate::proxy) server_name: Option<String>,
     /// What was wrong.
-    pub(super) fault: Option<String>,
+    pub(in crate::proxy) fault: Option<String>,
 }
 
 impl PartialHandshake {

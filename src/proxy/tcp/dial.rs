@@ -6,18 +6,22 @@ use std::time::Duration;
 
 use crate::base::Endpoint;
 use crate::net::{ByteCounter as _, HeaderVersion, MaybeTlsStream, write_local};
-use crate::proxy::admission;
+use crate::proxy::listener::admission;
+use crate::proxy::listener::client::{Admitted, Authenticated};
 use crate::proxy::live_connection::Activity;
 use crate::proxy::outcome::Outcome;
 use crate::proxy::refusal::Refusal;
 use crate::proxy::session_record::SessionRecord;
 use crate::upstream::{DialError, Dialed, Preamble, QueueEntry, Waiting, WaitingDialError};
 
-use super::{Admitted, Authenticated, Connected};
+use super::Connected;
 
 impl Authenticated {
     /// Connects to a backend.
-    pub(super) async fn dial(mut self, record: &mut SessionRecord) -> Result<Connected, Refusal> {
+    pub(in crate::proxy) async fn dial(
+        mut self,
+        record: &mut SessionRecord,
+    ) -> Result<Connected, Refusal> {
         let before = record.age();
         if record.rule.plan.pool.queue.size > 0 {
             drop(self.admitted.client.peer.0.handshake.take());

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use crate::base::{Endpoint, Identity, time};
 use crate::net::tls::{TlsRoute, route};
 use crate::net::{HeaderVersion, ProxyInfo, ProxyTlsInfo, write_header};
-use crate::proxy::handshake;
+use crate::proxy::listener::handshake;
 use crate::proxy::outcome::{Outcome, Reason, Side};
 use crate::proxy::plan::RulePlan;
 use crate::proxy::refusal::Refusal;
@@ -23,20 +23,20 @@ impl Authenticated {
         self.client_tls.as_ref()?.server_name.as_deref()
     }
 
-    pub(super) fn identity(&self) -> Option<&Identity> {
+    pub(in crate::proxy) fn identity(&self) -> Option<&Identity> {
         self.client_tls.as_ref()?.identity.as_ref()
     }
 
     /// The route of the server name that the client asked for and the protocols that it speaks;
     /// `None`: to the rule's own backends.
-    pub(super) fn route<'a>(&self, record: &'a SessionRecord) -> Option<&'a TlsRoute> {
+    pub(in crate::proxy) fn route<'a>(&self, record: &'a SessionRecord) -> Option<&'a TlsRoute> {
         let offered = self.client_tls.as_ref().map_or(&[][..], |client_tls| &client_tls.alpn);
         route::route(&record.rule.tls.as_ref()?.routes, self.server_name(), offered)
     }
 
     /// Whether `route`, as [`Authenticated::route`] gives it, leads to the backend that is
     /// configured as `name`, and the client's identity may use it.
-    pub(super) fn may_use(
+    pub(in crate::proxy) fn may_use(
         &self,
         record: &SessionRecord,
         route: Option<&TlsRoute>,
@@ -52,7 +52,11 @@ impl Authenticated {
     }
 
     /// The PROXY header for a backend. `spoken`: the protocol there, if it is not the client's.
-    pub(super) fn proxy_header(&self, version: HeaderVersion, spoken: Option<&[u8]>) -> Vec<u8> {
+    pub(in crate::proxy) fn proxy_header(
+        &self,
+        version: HeaderVersion,
+        spoken: Option<&[u8]>,
+    ) -> Vec<u8> {
         let client = &self.admitted.client;
         let source = client.address.0;
         let local = || client.peer.0.stream.local_addr().unwrap_or(source);
@@ -77,7 +81,7 @@ impl Authenticated {
 
     /// The refusal of a client that may use no backend: its server name leads to none, or its
     /// identity may use none of those.
-    pub(super) fn refuse_without_backend(self, record: &mut SessionRecord) -> Refusal {
+    pub(in crate::proxy) fn refuse_without_backend(self, record: &mut SessionRecord) -> Refusal {
         let route = self.route(record);
         let routed = |name: &Endpoint| leads_to(route, &record.rule.plan, name);
         if !record.rule.pool.plan().backends.iter().any(|backend| routed(&backend.address)) {

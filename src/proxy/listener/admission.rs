@@ -17,16 +17,17 @@ use crate::traffic::{
     Permit, QueuePlace,
 };
 
-use super::listener::HandshakeSlot;
-use super::outcome::{Outcome, Reason, Side};
-use super::refusal::CloseMode;
-use super::session_record::SessionRecord;
+use super::context::HandshakeSlot;
+use crate::proxy::outcome::{Outcome, Reason, Side};
+use crate::proxy::refusal::CloseMode;
+use crate::proxy::session_record::SessionRecord;
 
 /// The outcome of a client that has gone while it waited.
-pub(super) const ABORTED: Outcome = Outcome { reason: Reason::ClientGone, side: Side::Client };
+pub(in crate::proxy) const ABORTED: Outcome =
+    Outcome { reason: Reason::ClientGone, side: Side::Client };
 
 /// The limiter's decision; a strict one may have to ask another node first, for some milliseconds.
-pub(super) async fn decide(limiter: &Limiter, client: LimitSubject<'_>) -> Decision {
+pub(in crate::proxy) async fn decide(limiter: &Limiter, client: LimitSubject<'_>) -> Decision {
     match limiter.admit(client, time::now()) {
         // Boxed, as waiting is rare.
         Decision::Ask(ask) => {
@@ -41,7 +42,7 @@ pub(super) async fn decide(limiter: &Limiter, client: LimitSubject<'_>) -> Decis
 /// tokens where the limit that refuses has [`Action::Delay`]; dropped half-way it has taken nothing.
 /// Admitted, it comes with the shadows that would have refused it. `Err(None)`: its `client` has gone
 /// while it waited.
-pub(super) async fn admit_request(
+pub(in crate::proxy) async fn admit_request(
     limits: &RequestLimits,
     keys: &RequestKeys,
     client: Option<ClientWatch<'_>>,
@@ -134,15 +135,15 @@ fn max_delay(limits: &RequestLimits, exceeded: LimitExceeded) -> Option<Duration
 
 /// A client for which there was no token.
 #[derive(Clone, Copy)]
-pub(super) struct Refused<'a> {
-    pub(super) limiter: &'a Arc<Limiter>,
-    pub(super) client: LimitSubject<'a>,
-    pub(super) retry_after: Duration,
+pub(in crate::proxy) struct Refused<'a> {
+    pub(in crate::proxy) limiter: &'a Arc<Limiter>,
+    pub(in crate::proxy) client: LimitSubject<'a>,
+    pub(in crate::proxy) retry_after: Duration,
 }
 
 /// Applies the limit's action to a client that was `refused`: it may have to wait for a token, and
 /// gives its `handshake` slot back meanwhile. `Err`: it is refused, in this mode, or has gone.
-pub(super) async fn apply_limit_action(
+pub(in crate::proxy) async fn apply_limit_action(
     refused: Refused<'_>,
     record: &SessionRecord,
     handshake: &mut Option<HandshakeSlot>,
@@ -232,7 +233,7 @@ async fn wait_for_token(
 
 /// Requests a permit from the cluster when this node has denied one. `Err`: the cluster refuses as
 /// well, or the client has gone.
-pub(super) async fn request_permit(
+pub(in crate::proxy) async fn request_permit(
     caps: &Arc<ConnectionCaps>,
     ip: IpAddr,
     denied: CapDenial,
@@ -245,7 +246,7 @@ pub(super) async fn request_permit(
 }
 
 /// Records that `client` was refused for `reason`, where that is one of `caps` or of its queue.
-pub(super) fn record_cap_refusal(caps: &ConnectionCaps, client: IpAddr, reason: Reason) {
+pub(in crate::proxy) fn record_cap_refusal(caps: &ConnectionCaps, client: IpAddr, reason: Reason) {
     let cap = match reason {
         Reason::ClientCap => CapReached::PerClient,
         Reason::RuleCap | Reason::QueueFull | Reason::QueueTimeout => CapReached::Total,

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use crate::net::{self, MaybeTlsStream, RelayEnd, RelayOptions};
 use crate::proxy::live_connection::Activity;
 use crate::proxy::session_record::SessionRecord;
-use crate::proxy::session_watch::SessionWatch;
 use crate::traffic::{ClientPacer, Permit};
 use crate::upstream::CutReason;
 
 use super::Connected;
+use super::session_watch::SessionWatch;
 
 /// What a relay holds. It stays in one piece: each part that might leave it early would take room for
 /// a flag.
@@ -31,7 +31,7 @@ impl Relaying<'_> {
 impl Connected {
     /// Carries bytes until the end. `Err`: the live sessions of the backend were cut, and both
     /// connections are reset.
-    pub(super) fn relay(
+    pub(in crate::proxy) fn relay(
         self,
         record: &SessionRecord,
     ) -> impl Future<Output = Result<RelayEnd, CutReason>> {

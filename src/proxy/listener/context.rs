@@ -15,8 +15,8 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-use super::worker_context::WorkerContext;
 use crate::base::{ListenAddr, time};
+use crate::proxy::worker_context::WorkerContext;
 
 /// The first bytes of a client on a slow path are here within this, more likely than not.
 const GRACE: Duration = Duration::from_millis(500);
@@ -27,10 +27,10 @@ const CLEARED: usize = 64;
 
 /// An open listener of one worker.
 #[derive(Debug)]
-pub(super) struct ListenerContext {
-    pub(super) worker: Arc<WorkerContext>,
-    pub(super) address: ListenAddr,
-    pub(super) opened: Instant,
+pub(in crate::proxy) struct ListenerContext {
+    pub(in crate::proxy) worker: Arc<WorkerContext>,
+    pub(in crate::proxy) address: ListenAddr,
+    pub(in crate::proxy) opened: Instant,
     handshakes: AtomicU32,
     waiting: AtomicBool,
     slot_freed: Notify,
@@ -46,14 +46,14 @@ struct SilentClient {
 }
 
 /// The slot of a connection that is not relayed yet; given back on drop.
-pub(super) struct HandshakeSlot(Arc<ListenerContext>);
+pub(in crate::proxy) struct HandshakeSlot(Arc<ListenerContext>);
 
 /// The notice to a silent client that it is evicted. Dropped when the client has sent its header or
 /// hello.
-pub(super) struct EvictionNotice(Option<oneshot::Receiver<()>>);
+pub(in crate::proxy) struct EvictionNotice(Option<oneshot::Receiver<()>>);
 
 impl ListenerContext {
-    pub(super) fn new(worker: Arc<WorkerContext>, address: ListenAddr) -> Self {
+    pub(in crate::proxy) fn new(worker: Arc<WorkerContext>, address: ListenAddr) -> Self {
         ListenerContext {
             worker,
             address,
@@ -66,24 +66,24 @@ impl ListenerContext {
     }
 
     /// Whether fewer than `most` handshakes are under way.
-    pub(super) fn has_room(&self, most: u32) -> bool {
+    pub(in crate::proxy) fn has_room(&self, most: u32) -> bool {
         self.handshakes.load(Ordering::Relaxed) < most.max(1)
     }
 
-    pub(super) fn take_slot(self: &Arc<Self>) -> HandshakeSlot {
+    pub(in crate::proxy) fn take_slot(self: &Arc<Self>) -> HandshakeSlot {
         self.handshakes.fetch_add(1, Ordering::Relaxed);
         HandshakeSlot(Arc::clone(self))
     }
 
     /// Waits until a slot is given back.
-    pub(super) async fn slot_freed(&self) {
+    pub(in crate::proxy) async fn slot_freed(&self) {
         self.waiting.store(true, Ordering::Relaxed);
         self.slot_freed.notified().await;
     }
 
     /// Evicts some of the silent clients at `now`; after how long to try again. That is [`GRACE`]
     /// when none is silent: some clients with a slot may not even have begun to be.
-    pub(super) fn evict_silent(&self, now: Instant) -> Duration {
+    pub(in crate::proxy) fn evict_silent(&self, now: Instant) -> Duration {
         let mut silent = self.silent.lock();
         let mut evicted = 0;
         while let Some(oldest) = silent.front() {
@@ -128,12 +128,12 @@ impl Drop for HandshakeSlot {
 impl EvictionNotice {
     /// The notice for the client of `handshake`; one without a slot, which waits elsewhere, is
     /// never evicted.
-    pub(super) fn of(handshake: Option<&HandshakeSlot>) -> EvictionNotice {
+    pub(in crate::proxy) fn of(handshake: Option<&HandshakeSlot>) -> EvictionNotice {
         handshake.map_or(EvictionNotice(None), |handshake| handshake.track_silence(time::now()))
     }
 
     /// Waits until its client is evicted. Cancel safe.
-    pub(super) async fn received(&mut self) {
+    pub(in crate::proxy) async fn received(&mut self) {
         if let Some(evicted) = &mut self.0 {
             if evicted.await.is_ok() {
                 return;

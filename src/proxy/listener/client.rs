@@ -1,0 +1,330 @@
+//! The steps from an accepted socket to an authenticated client, which TCP and HTTP rules share.
+//!
+//! Each step consumes the type that the previous step returns, so a wrong order does not compile.
+//! The types own the handshake slot and the permit, and release them on drop.
+
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+
+use tokio::net::TcpStream;
+
+use crate::base::{ClientAddr, time};
+use crate::net::{ClientWatch, MaybeTlsStream, Received};
+use crate::traffic::{ClientPacer, Decision, LimitKey, LimitSubject, Limiter, Permit};
+
+use super::admission::{self, Refused};
+use super::context::{EvictionNotice, HandshakeSlot};
+use super::handshake::{self, ClientTls, HEADER_TIMEOUT, PartialHandshake};
+use crate::proxy::access_log::TlsDetails;
+use crate::proxy::live_connection::Activity;
+use crate::proxy::outcome::{Outcome, Reason, Side};
+use crate::proxy::refusal::Refusal;
+use crate::proxy::session_record::SessionRecord;
+
+mod backend_access;
+
+/// A connection just accepted; it counts among the worker's handshakes until it is relayed.
+pub(in crate::proxy) struct Accepted {
+    pub(in crate::proxy) stream: TcpStream,
+    /// Given back early by a connection that waits in a queue, which has a bound of its own: else
+    /// one client over its limit could take all slots.
+    pub(in crate::proxy) handshake: Option<HandshakeSlot>,
+}
+
+/// A peer whose address may connect.
+pub(in crate::proxy) struct Peer(pub(in crate::proxy) Accepted);
+
+/// A peer whose client is known: itself, or the one that its PROXY header names.
+pub(in crate::proxy) struct Client {
+    pub(in crate::proxy) peer: Peer,
+    pub(in crate::proxy) address: ClientAddr,
+    /// Where the client connected to, by its PROXY header.
+    pub(in crate::proxy) destination: Option<SocketAddr>,
+    /// Bytes that were read ahead: the first of what comes next.
+    pub(in crate::proxy) peeked: Vec<u8>,
+}
+
+/// A client within the rule's limits.
+pub(in crate::proxy) struct Admitted {
+    pub(in crate::proxy) client: Client,
+    pub(in crate::proxy) permit: Option<Box<Permit>>,
+    pub(in crate::proxy) pacer: Option<Box<ClientPacer>>,
+}
+
+/// A client that has gone through the TLS handshake, where its rule has one.
+pub(in crate::proxy) struct Authenticated {
+    pub(in crate::proxy) admitted: Admitted,
+    pub(in crate::proxy) client_tls: Option<Box<ClientTls>>,
+}
+
+impl Accepted {
+    pub(in crate::proxy) fn new(stream: TcpStream, handshake: HandshakeSlot) -> Self {
+        Accepted { stream, handshake: Some(handshake) }
+    }
+
+    /// Checks bans and networks before anything is read: here refusing is cheapest. A balancer that
+    /// connects for its clients only must not be denied; whether these clients may connect is asked
+    /// for each that its PROXY headers name.
+    pub(in crate::proxy) fn admit_peer(self, record: &SessionRecord) -> Result<Peer, Refusal> {
+        let (ip, access) = (record.client.ip(), &record.rule.access);
+        let for_others = match (&record.rule.plan.proxy_from, &record.rule.http) {
+            (None, Some(http)) => http.trusts(ip),
+            (proxy_from, _) => proxy_from.is_some(),
+        };
+        let allowed = if for_others { !access.denies(ip) } else { access.allows(ip) };
+        self.admit_address(record, allowed)
+    }
+
+    /// Admits the client's address if it is `allowed` by the rule's networks and not banned.
+    fn admit_address(self, record: &SessionRecord, allowed: bool) -> Result<Peer, Refusal> {
+        let banned = record.listener.worker.snapshot.load().bans.load().refuses(record.client.ip());
+        if banned {
+            // Reset: an orderly close would linger for it.
+            let outcome = Outcome::new(Reason::Banned, Side::Client);
+            return Err(Refusal::reset(self.stream, outcome));
+        }
+        if allowed {
+            Ok(Peer(self))
+        } else {
+            Err(self.refuse(Outcome::new(Reason::AccessDenied, Side::Client)))
+        }
+    }
+
+    fn refuse(self, outcome: Outcome) -> Refusal {
+        match outcome.reason {
+            // Its slot is needed now, and an orderly close would linger.
+            Reason::CrowdedOut => Refusal::reset(self.stream, outcome),
+            _ => Refusal::close(self.stream, outcome),
+        }
+    }
+}
+
+impl Peer {
+    /// Finds the client's address: the peer's, unless the rule reads PROXY headers.
+    pub(in crate::proxy) async fn resolve_client(
+        self,
+        record: &mut SessionRecord,
+    ) -> Result<Client, Refusal> {
+        if record.rule.plan.proxy_from.is_none() {
+            let (destination, peeked) = (None, Vec::new());
+            return Ok(Client { address: record.client, peer: self, destination, peeked });
+        }
+        // Boxed: most rules read none.
+        Box::pin(self.read_header(record)).await
+    }
+
+    async fn read_header(mut self, record: &mut SessionRecord) -> Result<Client, Refusal> {
+        let ip = record.client.ip();
+        let trusted = record.rule.plan.proxy_from.iter().flatten().any(|net| net.contains(&ip));
+        if !trusted {
+            return Err(self.0.refuse(Outcome::new(Reason::ProxyUntrusted, Side::Client)));
+        }
+        let mut peeked = Vec::new();
+        let longest = record.rule.tls.as_ref().map_or(HEADER_TIMEOUT, |tls| tls.handshake_timeout);
+        let eviction = EvictionNotice::of(self.0.handshake.as_ref());
+        let began = record.age();
+        let read = handshake::read_header(&mut self.0.stream, &mut peeked, longest, eviction);
+        let read = record.during(Activity::Handshake, pin!(read)).await;
+        record.add_handshake(began);
+        let header = match read {
+            Ok(header) => header,
+            Err((outcome, fault)) => {
+                let fault = fault.map(|fault| fault.to_string());
+                record.tls = PartialHandshake { server_name: None, fault }.into_tls_details();
+                return Err(self.0.refuse(outcome));
+            }
+        };
+        let mut peer = self;
+        record.local = header.local
+            || header.source.is_some_and(|source| same_address(source, record.client.0));
+        if let Some(source) = header.source {
+            record.client = ClientAddr(source);
+            record.listener.worker.registry.set_client(record.registry_index, record.client.ip());
+        }
+        if !record.local {
+            // Bans and networks hold for the address that the header names as well.
+            let allowed = record.rule.access.allows(record.client.ip());
+            peer = peer.0.admit_address(record, allowed)?;
+        }
+        Ok(Client { address: record.client, peer, destination: header.destination, peeked })
+    }
+}
+
+impl Client {
+    /// What has been read from the client for a backend; with `tls` a handshake lies ahead.
+    fn received(&self, tls: bool) -> Received {
+        match (tls, self.peeked.is_empty()) {
+            (true, _) => Received::Hello,
+            (false, true) => Received::Nothing,
+            (false, false) => Received::Request,
+        }
+    }
+
+    /// Applies the rule's limits: connections at once, connections per second. A balancer's own
+    /// check is no client and counts against no limit.
+    pub(in crate::proxy) async fn admit_client(
+        mut self,
+        record: &SessionRecord,
+    ) -> Result<Admitted, Refusal> {
+        if record.local {
+            return Ok(Admitted { client: self, permit: None, pacer: None });
+        }
+        let (rule, ip) = (&record.rule, self.address.ip());
+        let permit = match &rule.caps {
+            None => None,
+            Some(caps) => {
+                let entered = match caps.acquire(ip) {
+                    Ok(permit) => Ok(permit),
+                    Err(denied) => {
+                        let watch = ClientWatch::new(
+                            &self.peer.0.stream,
+                            self.received(rule.tls.is_some()),
+                        );
+                        let permit = Box::pin(admission::request_permit(caps, ip, denied, watch));
+                        record.during(Activity::Waiting, permit).await
+                    }
+                };
+                match entered {
+                    // Boxed: without caps there is none, and most rules have no caps.
+                    Ok(permit) => Some(Box::new(permit)),
+                    Err(outcome) => {
+                        admission::record_cap_refusal(caps, ip, outcome.reason);
+                        return Err(self.peer.0.refuse(outcome));
+                    }
+                }
+            }
+        };
+        if let Some(limiter) = &rule.limiter
+            && rule.http.is_none()
+            && limiter.plan().key != LimitKey::Identity
+            && let Decision::Refuse { retry_after } = admission::decide(limiter, ip.into()).await
+        {
+            let received = self.received(rule.tls.is_some());
+            let Accepted { stream, handshake } = &mut self.peer.0;
+            let (watch, client) = (ClientWatch::new(stream, received), ip.into());
+            let refused = Refused { limiter, client, retry_after };
+            let waiting = admission::apply_limit_action(refused, record, handshake, watch);
+            if let Err((mode, outcome)) = record.during(Activity::Waiting, Box::pin(waiting)).await
+            {
+                return Err(Refusal::new(self.peer.0.stream, mode, outcome));
+            }
+        }
+        let pacers = rule.client_pacers.as_ref().filter(|_| rule.http.is_none());
+        let pacer = pacers.map(|pacers| Box::new(pacers.for_address(ip, time::now())));
+        Ok(Admitted { client: self, permit, pacer })
+    }
+}
+
+impl Admitted {
+    /// Goes through the TLS handshake, which shows the client's identity and the server name that
+    /// it asks for, where the rule has TLS.
+    pub(in crate::proxy) async fn authenticate(
+        self,
+        record: &mut SessionRecord,
+    ) -> Result<Authenticated, Refusal> {
+        if record.rule.tls.is_none() {
+            return Ok(Authenticated { admitted: self, client_tls: None });
+        }
+        // Boxed: a handshake ends long before the relay does, whose memory it would else take.
+        Box::pin(self.tls_handshake(record)).await
+    }
+
+    async fn tls_handshake(mut self, record: &mut SessionRecord) -> Result<Authenticated, Refusal> {
+        let rule = Arc::clone(&record.rule);
+        let Some(tls) = &rule.tls else {
+            return Ok(Authenticated { admitted: self, client_tls: None });
+        };
+        let Client { peer, peeked, .. } = &mut self.client;
+        // A client that has waited for a token takes a slot again.
+        let handshake = peer.0.handshake.get_or_insert_with(|| record.listener.take_slot());
+        let eviction = EvictionNotice::of(Some(handshake));
+        let mut partial = PartialHandshake::default();
+        let stream = &mut peer.0.stream;
+        let began = record.age();
+        let result = handshake::tls_handshake(tls, stream, peeked, eviction, &mut partial);
+        let result = record.during(Activity::Handshake, pin!(result)).await;
+        record.add_handshake(began);
+        let client_tls = match result {
+            Ok(client_tls) => Box::new(client_tls),
+            Err(outcome) => {
+                record.tls = partial.into_tls_details();
+                let Client { peer, peeked, .. } = self.client;
+                let answered = outcome.reason == Reason::NotTls
+                    && rule.http.is_some()
+                    && handshake::answer_plain_request(&peer.0.stream, &peeked);
+                return Err(match answered {
+                    true => Refusal::answered(peer.0.stream, outcome),
+                    false => peer.0.refuse(outcome),
+                });
+            }
+        };
+        record.tls = Some(Box::new(TlsDetails {
+            version: client_tls.session.as_ref().map(|session| session.version()),
+            server_name: client_tls.server_name.as_deref().map(Into::into),
+            identity: client_tls.identity.as_ref().map(|identity| identity.name().into()),
+            ..TlsDetails::default()
+        }));
+        let mut authenticated = Authenticated { admitted: self, client_tls: Some(client_tls) };
+        if let Some(limiter) = &rule.limiter
+            && rule.http.is_none()
+            && limiter.plan().key == LimitKey::Identity
+            && !record.local
+        {
+            authenticated = authenticated.admit_identity(limiter, record).await?;
+        }
+        Ok(authenticated)
+    }
+}
+
+impl Authenticated {
+    /// Applies the rule's limit per identity.
+    async fn admit_identity(
+        mut self,
+        limiter: &Arc<Limiter>,
+        record: &SessionRecord,
+    ) -> Result<Authenticated, Refusal> {
+        let subject = LimitSubject { address: record.client.ip(), identity: record.identity() };
+        let Decision::Refuse { retry_after } = admission::decide(limiter, subject).await else {
+            return Ok(self);
+        };
+        let received = self.received();
+        let Accepted { stream, handshake } = &mut self.admitted.client.peer.0;
+        let watch = ClientWatch::new(stream, received);
+        let refused = Refused { limiter, client: subject, retry_after };
+        let waiting = Box::pin(admission::apply_limit_action(refused, record, handshake, watch));
+        match record.during(Activity::Waiting, waiting).await {
+            Ok(()) => Ok(self),
+            Err((mode, outcome)) => Err(Refusal::new(self.into_stream(), mode, outcome)),
+        }
+    }
+
+    fn received(&self) -> Received {
+        match self.client_tls.as_deref() {
+            Some(ClientTls { session: Some(session), .. }) => session.received(),
+            // Its hello is passed on, if the rule asks for one.
+            client_tls => self.admitted.client.received(client_tls.is_some()),
+        }
+    }
+
+    pub(in crate::proxy) fn client_watch(&self) -> ClientWatch<'_> {
+        ClientWatch::new(&self.admitted.client.peer.0.stream, self.received())
+    }
+
+    fn into_stream(self) -> MaybeTlsStream {
+        MaybeTlsStream::over(
+            self.admitted.client.peer.0.stream,
+            self.client_tls.and_then(|client_tls| client_tls.session),
+        )
+    }
+
+    pub(in crate::proxy) fn refuse(self, outcome: Outcome) -> Refusal {
+        Refusal::close(self.into_stream(), outcome)
+    }
+}
+
+/// Whether both are the same end of a connection: that is how a balancer's own check names itself
+/// in version 1.
+fn same_address(one: SocketAddr, other: SocketAddr) -> bool {
+    (one.ip().to_canonical(), one.port()) == (other.ip().to_canonical(), other.port())
+}

@@ -1,0 +1,21 @@
+//! TCP and TLS rules: connect an authenticated client to a backend, then relay bytes until either
+//! side closes.
+
+use crate::net::MaybeTlsStream;
+use crate::traffic::{ClientPacer, Permit};
+use crate::upstream::Lease;
+
+mod dial;
+mod relay;
+mod session_watch;
+
+pub(super) use session_watch::ended_silently;
+
+/// A client and its backend, connected; it holds no slot any more.
+pub(super) struct Connected {
+    client: MaybeTlsStream,
+    upstream: MaybeTlsStream,
+    lease: Lease,
+    pacer: Option<Box<ClientPacer>>,
+    _permit: Option<Box<Permit>>,
+}
