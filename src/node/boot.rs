@@ -269,8 +269,9 @@ impl Node {
             listeners.bind(wanted, self.boot_plan.workers, &plan.tcp)?
         };
         let running_plan =
-            self.overrides.with_store(|store| overlay::apply(&plan, store, time::now()));
+            self.overrides.with_store(|store| overlay::for_build(&plan, store, time::now()));
         let next = build::snapshot(&running_plan, &previous, &self.rule_deps)?;
+        self.update_added_backends(&plan, &next);
         build::first_checks(&next, &previous).await;
 
         // Connections in the accept queue of a closing listener are still served by its old rule.

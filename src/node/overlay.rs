@@ -124,6 +124,43 @@ pub(super) fn apply(plan: &Plan, store: &OverrideStore, now: Instant) -> Plan {
     plan
 }
 
+/// The plan that pools are built from: [`apply`] without the added backends, which reach a running
+/// pool through `Pool::update`. They stay in a pool that would otherwise be empty, because an HTTP
+/// rule without backends has no default route.
+pub(super) fn for_build(file: &Plan, store: &OverrideStore, now: Instant) -> Plan {
+    let added = added(file, store, now);
+    let mut plan = apply(file, store, now);
+    for pool in plan.rules.iter_mut().flat_map(pools_mut) {
+        if let Some(added) = added.get(&pool.rule)
+            && pool.backends.len() > added.len()
+        {
+            pool.backends.retain(|backend| !added.contains(backend));
+        }
+    }
+    plan
+}
+
+/// The backends that `tidegate backend add` has added to each pool of `file`, sorted by address.
+pub(super) fn added<'a>(
+    file: &'a Plan,
+    store: &OverrideStore,
+    now: Instant,
+) -> HashMap<&'a RuleName, Vec<BackendPlan>> {
+    let pools = pools_by_name(file);
+    let mut added: HashMap<_, Vec<BackendPlan>> = HashMap::new();
+    for (target, _, entry, drain) in active(store, now) {
+        if let OverrideValue::Add { weight } = entry.value
+            && let Some(&pool) = pools.get(&target.rule).filter(|_| !drain)
+            && applies(entry.value, configured(pool, &target.backend))
+        {
+            let backend = added_backend(&target.backend, weight, pool.tls.as_ref());
+            added.entry(&pool.rule).or_default().push(backend);
+        }
+    }
+    added.values_mut().for_each(|backends| backends.sort_by(|a, b| a.address.cmp(&b.address)));
+    added
+}
+
 /// Applies `changes` to a pool as the file has it.
 fn change(pool: &mut PoolPlan, changes: &[(&Endpoint, OverrideValue)]) {
     let mut added = Vec::new();
@@ -298,6 +335,21 @@ mod tests {
         // What the file no longer has cannot be removed or weighed.
         let less = plan("\"10.0.0.3:80\"");
         assert_eq!(applied(&less), ["10.0.0.3:80 1", "10.0.0.8:80 3", "10.0.0.9:80 2"]);
+    }
+
+    #[test]
+    fn added_backends_are_built_into_a_pool_only_if_it_has_no_others() {
+        let (file, now) = (plan("\"10.0.0.1:80\""), time::now());
+        let add = ("10.0.0.9:80", OverrideValue::Add { weight: 2 });
+        let fingerprint = fingerprint(file.rules[0].pool.backends.first());
+        let remove = ("10.0.0.1:80", OverrideValue::Remove { fingerprint });
+        for (store, built) in
+            [(store(&[add]), "10.0.0.1:80 1"), (store(&[add, remove]), "10.0.0.9:80 2")]
+        {
+            assert_eq!(backends(&for_build(&file, &store, now)), [built]);
+            let expected = added_backend(&add.0.parse().unwrap(), 2, None);
+            assert_eq!(added(&file, &store, now)[&file.rules[0].name], [expected]);
+        }
     }
 
     #[test]

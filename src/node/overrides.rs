@@ -18,6 +18,7 @@ use crate::config::Plan;
 use crate::crdt::Register;
 use crate::proxy::Snapshot;
 use crate::traffic::Bans;
+use crate::upstream::Source;
 
 /// The target of this file's log events, as `log.level` names it.
 const LOG: &str = "tidegate::node::acts";
@@ -105,8 +106,26 @@ impl Node {
         }
     }
 
+    /// Gives each pool of `snapshot` the backends that `tidegate backend add` has added.
+    pub(super) fn update_added_backends(&self, plan: &Plan, snapshot: &Snapshot) {
+        // Serialized, so that an older list cannot overwrite a newer one.
+        let _turn = self.draining_pools.lock();
+        let added = self.overrides.with_store(|store| overlay::added(plan, store, time::now()));
+        for pool in snapshot.rules.iter().flat_map(|rule| rule.pools()) {
+            let backends = added.get(&pool.plan().rule).cloned().unwrap_or_default();
+            pool.update(Source::Admin, backends);
+        }
+    }
+
+    /// The plan that the pools are built from.
+    fn build_plan(&self) -> Plan {
+        let (plan, now) = (self.plan(), time::now());
+        self.overrides.with_store(|store| overlay::for_build(&plan, store, now))
+    }
+
     /// Gives each pool of `snapshot` the backends that take no new connections.
     pub(super) fn drain_pools(&self, plan: &Plan, snapshot: &Snapshot) {
+        self.update_added_backends(plan, snapshot);
         // One at a time, or an older state might be set last.
         let _turn = self.draining_pools.lock();
         let now = time::now();
@@ -157,7 +176,7 @@ impl Node {
 
     /// Whether the pools at work differ from the plan with the overrides applied.
     fn has_other_backends(&self) -> bool {
-        let running = self.running_plan();
+        let running = self.build_plan();
         let snapshot = self.snapshot.current();
         running.rules.iter().any(|wanted| {
             let is = snapshot.rule(&wanted.name);
@@ -172,7 +191,7 @@ impl Node {
             return;
         }
         let previous = self.snapshot.current();
-        let next = match build::snapshot(&self.running_plan(), &previous, &self.rule_deps) {
+        let next = match build::snapshot(&self.build_plan(), &previous, &self.rule_deps) {
             Ok(next) => next,
             // Only the access log can fail, which is open already.
             Err(error) => return tracing::error!(target: LOG, %error, "cannot change backends"),

@@ -10,6 +10,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 
 use super::backend::{BackendCounters, FailureObserver};
@@ -29,8 +30,8 @@ use crate::health::{Transition, Verdict, Vote};
 mod backends;
 mod checker;
 mod circuits;
+mod dns;
 
-pub(super) use backends::keep_resolved;
 pub(super) use circuits::{ProbeRequest, StartedProbe};
 
 /// Requests that fail in a row between two attempts to eject a backend that could not be ejected: a
@@ -67,8 +68,8 @@ pub(super) struct PoolInner {
     /// Notified when live sessions were cut, so that their tasks are woken.
     pub(super) cut: OnceLock<Arc<Notify>>,
     pub(super) seed: u64,
-    /// This pool replaces another: traffic flows already, so that new backends start slowly.
-    pub(super) replaces: bool,
+    /// Runs the health checks and DNS lookups.
+    pub(super) runtime: Handle,
 }
 
 impl PoolInner {
@@ -302,6 +303,7 @@ impl PoolInner {
             backends: state.backends().map(|entry| Arc::clone(&entry.backend)).collect(),
             eligibility: eligibility.clone(),
             last_resort,
+            unresolved: state.unresolved_names(),
         });
         state.eligibility = eligibility;
         set.mark_in_use(&before);
@@ -323,14 +325,14 @@ impl PoolInner {
 
     /// Ends all tasks and drops the verdicts. The last backend set stays for dials under way.
     pub(super) fn close(&self) {
-        let sources = {
+        let removed = {
             let mut state = self.state.lock();
             state.closed = true;
             self.publisher.current().mark_unused();
-            std::mem::take(&mut state.sources)
+            (std::mem::take(&mut state.listed), std::mem::take(&mut state.dns_tasks))
         };
         // Outside the lock: the last drop of a verdict entry removes the verdict from the register.
-        drop(sources);
+        drop(removed);
     }
 }
 

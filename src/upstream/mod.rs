@@ -47,6 +47,7 @@ mod selection;
 mod selection_order;
 mod session_health;
 mod shared;
+mod source;
 mod state;
 mod status;
 mod sticky;
@@ -66,6 +67,8 @@ pub(crate) use private::{Owner, PrivateConnections, PrivateScope};
 pub(crate) use queue::QueueEntry;
 pub(crate) use selection::{Choice, Waiting, WaitingDialError};
 pub(crate) use session_health::CutReason;
+#[doc(hidden)]
+pub use source::Source;
 pub use status::{BackendState, BackendStatus, CircuitStatus, PoolStatus};
 pub(crate) use sticky::KeptBackend;
 pub use subset::BackendFilter;

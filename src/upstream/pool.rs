@@ -8,19 +8,21 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 
 use super::backend::BackendCounters;
 use super::backend_set::BackendSet;
 use super::deps::PoolDeps;
 use super::error::DialError;
-use super::inner::{PoolInner, keep_resolved};
+use super::inner::PoolInner;
 use super::maintenance;
-use super::plan::PoolPlan;
+use super::plan::{BackendPlan, PoolPlan};
 use super::queue::SharedQueue;
 use super::request_cap::RequestCap;
 use super::session_health::CutReason;
-use super::state::{BackendEntry, BackendSource, Inherited, Task};
+use super::source::Source;
+use super::state::{BackendEntry, Inherited, PoolState, Task};
 use super::status::PoolStatus;
 use super::subset::{SetInputs, Subset};
 use crate::balance::PickSeed;
@@ -68,9 +70,9 @@ impl Pool {
             backends: Vec::new(),
             eligibility: Vec::new(),
             last_resort: Vec::new(),
+            unresolved: Vec::new(),
         }));
-        let mut inherited = previous.map_or_else(Inherited::default, |old| old.inherited(&plan));
-        let names = std::mem::take(&mut inherited.names);
+        let inherited = previous.map_or_else(Inherited::default, |old| old.inherited(&plan));
         let most = plan.breaker.and_then(|breaker| breaker.max_requests);
         let before = previous.and_then(|old| old.inner.request_cap.as_ref());
         let request_cap = most.map(|most| RequestCap::new(most, before));
@@ -81,7 +83,7 @@ impl Pool {
             counters_by_address: previous
                 .map(|old| Arc::clone(&old.inner.counters_by_address))
                 .unwrap_or_default(),
-            state: Mutex::default(),
+            state: Mutex::new(PoolState { is_running: previous.is_some(), ..PoolState::default() }),
             publisher,
             ready: watch::Sender::new(false),
             probe_due: AtomicBool::new(false),
@@ -91,26 +93,9 @@ impl Pool {
             wake_keeper: Notify::new(),
             cut: OnceLock::new(),
             seed,
-            replaces: previous.is_some(),
+            runtime: Handle::current(),
         });
-        {
-            let mut state = inner.state.lock();
-            state.sources.resize_with(inner.plan.backends.len(), BackendSource::default);
-            for (index, configured) in inner.plan.backends.iter().enumerate() {
-                let known = match configured.address.literal() {
-                    Some(address) => vec![address],
-                    None => names.get(&configured.address).cloned().unwrap_or_default(),
-                };
-                state.sources[index].pending = known.is_empty();
-                inner.reconcile(&mut state, index, &known, &mut inherited, inner.replaces, now);
-                if configured.address.literal().is_none() {
-                    let work = keep_resolved(Arc::clone(&inner), index);
-                    let task = Task(spawn_supervised("backend DNS refresh", work));
-                    state.sources[index]._task = Some(task);
-                }
-            }
-            inner.refresh(&mut state, now, true);
-        }
+        inner.populate(inherited, now);
         let keeper =
             Task(spawn_supervised("pool maintenance", maintenance::run(Arc::clone(&inner))));
         Arc::new(Pool {
@@ -132,6 +117,15 @@ impl Pool {
     /// What the pool was started with.
     pub fn plan(&self) -> &PoolPlan {
         &self.inner.plan
+    }
+
+    /// Replaces the backends that come from `source` with `backends`. The backends of other sources
+    /// are not affected, and every address that stays keeps its health state and connections.
+    ///
+    /// May be called from any thread. Does nothing if the list is unchanged or the pool is closed.
+    #[doc(hidden)]
+    pub fn update(&self, source: Source, backends: Vec<BackendPlan>) {
+        self.inner.update(source, backends);
     }
 
     /// What it grants to requests that have failed.
@@ -192,10 +186,7 @@ impl Pool {
         let set = self.view().load();
         let backends = &set.inputs().backends;
         let named = backends.iter().map(|backend| (backend.name.clone(), backend.counters.address));
-        let unresolved =
-            self.plan().backends.iter().map(|backend| &backend.address).filter(|name| {
-                name.literal().is_none() && backends.iter().all(|backend| backend.name != **name)
-            });
+        let unresolved = set.inputs().unresolved.iter();
         let unspecified = |port| SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
         named.chain(unresolved.map(|name| (name.clone(), unspecified(name.port)))).collect()
     }
@@ -232,7 +223,7 @@ impl Pool {
     fn inherited(&self, next: &PoolPlan) -> Inherited {
         let (old, new) = (&self.plan().check, &next.check);
         let check_changed = old.kind != new.kind || old.port != new.port;
-        self.inner.state.lock().inherited(self.plan(), check_changed)
+        self.inner.state.lock().inherited(check_changed)
     }
 
     pub(super) fn shared(&self) -> &Arc<PoolInner> {

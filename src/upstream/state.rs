@@ -10,8 +10,9 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 use super::backend::PoolBackend;
-use super::plan::PoolPlan;
+use super::plan::{BackendPlan, PoolPlan};
 use super::probe_permit::ProbeRight;
+use super::source::Sources;
 use super::status::{BackendState, BackendStatus, CircuitStatus, PoolStatus};
 use super::verdict_entry::VerdictEntry;
 use crate::base::{BackendAddr, Endpoint};
@@ -24,8 +25,14 @@ use crate::http::RequestCounts;
 /// All backends of a pool.
 #[derive(Debug, Default)]
 pub(super) struct PoolState {
-    /// One for each backend of the plan, in its order.
-    pub(super) sources: Vec<BackendSource>,
+    /// What each source has reported.
+    pub(super) sources: Sources,
+    /// The merged list of all sources.
+    pub(super) listed: Vec<ListedBackend>,
+    /// The task that resolves each listed host name.
+    pub(super) dns_tasks: HashMap<Endpoint, Task>,
+    /// Startup is over, so new backends begin with a slow start.
+    pub(super) is_running: bool,
     /// What the published backend set was made from.
     pub(super) eligibility: Vec<Eligibility>,
     /// Backends that take no new connections: configured names or single addresses.
@@ -38,16 +45,11 @@ pub(super) struct PoolState {
     pub(super) closed: bool,
 }
 
-/// A configured backend: an address, or a name with any number of them.
-#[derive(Debug, Default)]
-pub(super) struct BackendSource {
-    pub(super) backends: Vec<BackendEntry>,
-    /// A name that was not yet resolved, nor failed to be.
-    pub(super) pending: bool,
-    /// Why the name was not resolved the last time.
-    pub(super) error: Option<String>,
-    /// Keeps the name resolved.
-    pub(super) _task: Option<Task>,
+/// A backend as a source lists it: an IP address, or a host name with any number of addresses.
+#[derive(Debug)]
+pub(super) struct ListedBackend {
+    pub(super) plan: BackendPlan,
+    pub(super) entries: Vec<BackendEntry>,
 }
 
 /// One address, with what is known of it.
@@ -90,6 +92,15 @@ impl Drop for Task {
 impl BackendEntry {
     pub(super) fn address(&self) -> SocketAddr {
         self.backend.counters.address
+    }
+
+    /// The state that a replacement for this entry starts with.
+    pub(super) fn inherited(&self) -> InheritedBackend {
+        InheritedBackend {
+            backend: Arc::clone(&self.backend),
+            verdict: Arc::clone(&self.verdict),
+            health: self.health.clone(),
+        }
     }
 
     pub(super) fn combined_verdict(&self, plan: &PoolPlan) -> CombinedVerdict {
@@ -198,12 +209,19 @@ impl BackendEntry {
 impl PoolState {
     /// All backends, in the plan's order.
     pub(super) fn backends(&self) -> impl Iterator<Item = &BackendEntry> {
-        self.sources.iter().flat_map(|source| &source.backends)
+        self.listed.iter().flat_map(|listed| &listed.entries)
     }
 
     /// All backends, to change.
     pub(super) fn backends_mut(&mut self) -> impl Iterator<Item = &mut BackendEntry> {
-        self.sources.iter_mut().flat_map(|source| &mut source.backends)
+        self.listed.iter_mut().flat_map(|listed| &mut listed.entries)
+    }
+
+    /// The listed host names that have no backend.
+    pub(super) fn unresolved_names(&self) -> Vec<Endpoint> {
+        let empty = self.listed.iter().filter(|listed| listed.entries.is_empty());
+        let endpoints = empty.map(|listed| &listed.plan.address);
+        endpoints.filter(|name| name.literal().is_none()).cloned().collect()
     }
 
     /// The backend at `address`.
@@ -262,7 +280,8 @@ impl PoolState {
     pub(super) fn is_ready(&self, plan: &PoolPlan) -> bool {
         let checked =
             |entry: &BackendEntry| plan.check.kind.is_none() || entry.health.tracker.checked_once();
-        self.sources.iter().all(|source| !source.pending) && self.backends().all(checked)
+        let is_pending = |listed: &ListedBackend| self.sources.is_pending(&listed.plan.address);
+        !self.listed.iter().any(is_pending) && self.backends().all(checked)
     }
 
     /// Ejects the backend at `address`, when it may be; returns for how long.
@@ -294,18 +313,19 @@ impl PoolState {
     /// The status for people and metrics, without `panic` and who waits, which the caller adds.
     pub(super) fn status(&self, plan: &PoolPlan, now: Instant) -> PoolStatus {
         let mut backends = Vec::new();
-        for (source, configured) in self.sources.iter().zip(&plan.backends) {
-            backends.extend(source.backends.iter().map(|entry| {
+        for ListedBackend { plan: configured, entries } in &self.listed {
+            backends.extend(entries.iter().map(|entry| {
                 let status = entry.status(plan, now);
                 let state =
                     if self.is_drained(entry) { BackendState::Draining } else { status.state };
                 BackendStatus { state, ..status }
             }));
-            if source.backends.is_empty() {
+            if entries.is_empty() {
+                let error = self.sources.lookup_error(&configured.address);
                 backends.push(BackendStatus {
                     name: configured.address.clone(),
                     address: None,
-                    state: match source.error {
+                    state: match error {
                         Some(_) => BackendState::Down,
                         None => BackendState::Unchecked,
                     },
@@ -317,9 +337,9 @@ impl PoolState {
                     connections: 0,
                     connect_failures: 0,
                     requests: RequestCounts::default(),
-                    last_check: match &source.error {
-                        Some(error) => error.clone(),
-                        None if source.pending => String::new(),
+                    last_check: match error {
+                        Some(error) => error.to_owned(),
+                        None if self.sources.is_pending(&configured.address) => String::new(),
                         None => {
                             "all of its addresses belong to other backends in this pool".to_owned()
                         }
@@ -352,8 +372,7 @@ fn is_named(backends: &HashSet<Endpoint>, entry: &BackendEntry) -> bool {
 #[derive(Debug, Default)]
 pub(super) struct Inherited {
     pub(super) by_address: HashMap<SocketAddr, InheritedBackend>,
-    /// Addresses of resolved names, by the configured endpoint.
-    pub(super) names: HashMap<Endpoint, Vec<SocketAddr>>,
+    pub(super) sources: Sources,
 }
 
 /// One address that is handed over.
@@ -367,26 +386,15 @@ pub(super) struct InheritedBackend {
 impl PoolState {
     /// What the next pool takes over. With `check_changed` its checks test something else than
     /// before, so that their first result counts at once.
-    pub(super) fn inherited(&self, plan: &PoolPlan, check_changed: bool) -> Inherited {
-        let mut inherited = Inherited::default();
-        for (source, configured) in self.sources.iter().zip(&plan.backends) {
-            if configured.address.literal().is_none() && !source.backends.is_empty() {
-                let addresses = source.backends.iter().map(BackendEntry::address).collect();
-                inherited.names.insert(configured.address.clone(), addresses);
+    pub(super) fn inherited(&self, check_changed: bool) -> Inherited {
+        let inherit = |entry: &BackendEntry| {
+            let mut previous = entry.inherited();
+            if check_changed {
+                previous.health.tracker.reset();
             }
-            for entry in &source.backends {
-                let mut health = entry.health.clone();
-                if check_changed {
-                    health.tracker.reset();
-                }
-                let previous = InheritedBackend {
-                    backend: Arc::clone(&entry.backend),
-                    verdict: Arc::clone(&entry.verdict),
-                    health,
-                };
-                inherited.by_address.insert(entry.address(), previous);
-            }
-        }
-        inherited
+            (entry.address(), previous)
+        };
+        let by_address = self.backends().map(inherit).collect();
+        Inherited { by_address, sources: self.sources.inherited() }
     }
 }

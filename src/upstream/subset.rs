@@ -34,6 +34,8 @@ pub(super) struct SetInputs {
     pub(super) eligibility: Vec<Eligibility>,
     /// By index: the backend is down, but may be tried when no other backend can be used.
     pub(super) last_resort: Vec<bool>,
+    /// Listed host names that have no backend in this set.
+    pub(super) unresolved: Vec<Endpoint>,
 }
 
 impl SetInputs {

@@ -1,7 +1,7 @@
-//! The backends of a pool: one for each address that its plan lists or that a configured name
-//! resolves to. Names are resolved again and again on the control runtime.
+//! Applies the reports of backend sources: creates, keeps or removes one backend per address.
 
-use std::net::{IpAddr, SocketAddr};
+use std::collections::{HashMap, HashSet};
+use std::net::SocketAddr;
 use std::num::NonZeroU64;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
@@ -9,144 +9,125 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
 
-use super::PoolInner;
-use super::checker;
+use super::{LOG, PoolInner, checker, dns};
 use crate::balance::Policy;
 use crate::base::{BackendKey, Endpoint, KeyHash, id, spawn_supervised, time};
 use crate::health::BreakerPlan;
 use crate::net::tls::{OriginatePlan, Originator};
 use crate::traffic::{AdaptiveCap, CapKey, Pacer};
 use crate::upstream::backend::{BackendCounters, PlaceObserver as _, PoolBackend};
-use crate::upstream::state::{BackendEntry, BackendHealth, Inherited, PoolState, Task};
+use crate::upstream::plan::BackendPlan;
+use crate::upstream::source::Source;
+use crate::upstream::state::{
+    BackendEntry, BackendHealth, Inherited, InheritedBackend, ListedBackend, PoolState, Task,
+};
 use crate::upstream::verdict_entry::VerdictEntry;
 
-/// What `log.level` knows the events of this file by.
-const LOG: &str = "tidegate::upstream::core";
-
-/// How long a resolved address is used without asking again, whatever the name server says.
-const MIN_TTL: Duration = Duration::from_secs(1);
-const MAX_TTL: Duration = Duration::from_secs(60);
-/// Longest pause after a name could not be resolved.
-const MAX_BACKOFF: Duration = Duration::from_secs(10);
-
-/// Resolves the name of a source, by its index, again and again. A failure changes nothing, and the
-/// failure of one address family nothing of its addresses.
-pub(in crate::upstream) async fn keep_resolved(inner: Arc<PoolInner>, source: usize) {
-    let host = &inner.plan.backends[source].address.host;
-    // The name's own list, not that of its backends: an address that another name has as well may
-    // stand there.
-    let mut known = inner.addresses(source);
-    let mut backoff = MIN_TTL;
-    loop {
-        let pause = match inner.deps.resolver.resolve(host).await {
-            Ok(resolved) => {
-                known = resolved.with_known(&known);
-                inner.resolved(source, &known, time::now());
-                backoff = MIN_TTL;
-                resolved.valid_for.clamp(MIN_TTL, MAX_TTL)
-            }
-            Err(error) => {
-                inner.unresolved(source, error.to_string(), time::now());
-                let pause = backoff;
-                backoff = (backoff * 2).min(MAX_BACKOFF);
-                pause
-            }
-        };
-        tokio::time::sleep(pause).await;
-    }
-}
-
 impl PoolInner {
-    fn addresses(&self, source: usize) -> Vec<IpAddr> {
-        let state = self.state.lock();
-        let backends = state.sources.get(source).into_iter().flat_map(|source| &source.backends);
-        backends.map(|entry| entry.address().ip()).collect()
+    /// Creates the backends of the plan, and those that the previous pool had from other sources.
+    pub(in crate::upstream) fn populate(self: &Arc<Self>, inherited: Inherited, now: Instant) {
+        let mut state = self.state.lock();
+        state.sources = inherited.sources;
+        state.sources.set(Source::Config, self.plan.backends.clone());
+        self.reconcile(&mut state, inherited.by_address, now);
     }
 
-    /// Applies the addresses that a name has now.
-    pub(in crate::upstream) fn resolved(
+    /// Replaces the backends of `source`. Implements `Pool::update`.
+    pub(in crate::upstream) fn update(
         self: &Arc<Self>,
-        source: usize,
-        addresses: &[IpAddr],
-        now: Instant,
+        source: Source,
+        backends: Vec<BackendPlan>,
     ) {
         let mut state = self.state.lock();
-        if state.closed {
+        // A source's first report is part of the pool's startup.
+        let is_repeat = state.sources.has_reported(&source);
+        if state.closed || !state.sources.set(source, backends) {
             return;
         }
-        let port = self.plan.backends[source].address.port;
-        let wanted: Vec<_> = addresses.iter().map(|ip| SocketAddr::new(*ip, port)).collect();
-        // The first addresses of a name belong to the start of the pool.
-        let late = self.replaces || !state.sources[source].pending;
-        state.sources[source].pending = false;
-        state.sources[source].error = None;
-        let changed =
-            self.reconcile(&mut state, source, &wanted, &mut Inherited::default(), late, now);
-        if changed {
-            let (rule, name) = (&self.plan.rule, &self.plan.backends[source].address);
-            tracing::info!(target: LOG, %rule, %name, addresses = ?wanted, "backend name resolved");
-        }
-        self.refresh(&mut state, now, changed);
-        if changed {
-            self.wake_keeper.notify_one();
-        }
+        state.is_running |= is_repeat;
+        self.reconcile(&mut state, HashMap::new(), time::now());
+        drop(state);
+        self.wake_keeper.notify_one();
     }
 
-    /// Records that a name could not be resolved: the addresses that it had stay.
-    pub(in crate::upstream) fn unresolved(&self, source: usize, why: String, now: Instant) {
+    /// Records that `source` could not be refreshed; its backends stay in the pool. Returns whether
+    /// this is the first failure since its last success, which is the only one worth logging.
+    pub(in crate::upstream) fn source_failed(&self, source: Source, error: String) -> bool {
         let mut state = self.state.lock();
-        // A query under way outlives its pool by a moment.
-        let Some(named) = state.sources.get_mut(source) else { return };
-        if named.error.is_none() {
-            let (rule, name) = (&self.plan.rule, &self.plan.backends[source].address);
-            let kept = named.backends.len();
-            tracing::warn!(target: LOG, %rule, %name, kept, reason = why, "cannot resolve backend name");
+        // A lookup in flight can finish just after its pool was closed.
+        if state.closed {
+            return false;
         }
-        named.pending = false;
-        named.error = Some(why);
-        self.refresh(&mut state, now, false);
+        let is_first = state.sources.set_error(source, error);
+        self.refresh(&mut state, time::now(), false);
+        is_first
     }
 
-    /// Gives a source exactly the `wanted` addresses; returns whether that changed it. An address
-    /// that another source has already is left to that one. A backend that leaves keeps its live
-    /// connections and gets no more.
-    pub(in crate::upstream) fn reconcile(
+    /// Makes the backends match the sources, and publishes the result.
+    ///
+    /// A backend with unchanged settings is not touched. One with new settings is rebuilt and keeps
+    /// its health, as does one that is `inherited` from the previous pool. A removed backend keeps
+    /// its open connections and receives no new ones.
+    fn reconcile(
         self: &Arc<Self>,
         state: &mut PoolState,
-        source: usize,
-        wanted: &[SocketAddr],
-        inherited: &mut Inherited,
-        late: bool,
+        mut inherited: HashMap<SocketAddr, InheritedBackend>,
         now: Instant,
-    ) -> bool {
-        let mut old = std::mem::take(&mut state.sources[source].backends);
-        let before: Vec<_> = old.iter().map(BackendEntry::address).collect();
-        let mut kept = Vec::new();
-        for &address in wanted {
-            if state.find(address).is_some() {
-                continue;
+    ) {
+        // Tasks run on the pool's runtime, whichever thread reports the update.
+        let _runtime = self.runtime.enter();
+        let mut current = HashMap::new();
+        for ListedBackend { plan, entries } in std::mem::take(&mut state.listed) {
+            for entry in entries {
+                current.insert(entry.address(), (plan.clone(), entry));
             }
-            let known = old.iter().position(|entry| entry.address() == address);
-            kept.push(match known {
-                Some(index) => old.swap_remove(index),
-                None => self.new_entry(source, address, inherited, late, now),
+        }
+        let merged = state.sources.merge(|address| match current.get(&address) {
+            Some((plan, _)) => Some(&plan.address),
+            None => inherited.get(&address).map(|previous| &previous.backend.name),
+        });
+        for (plan, addresses) in merged {
+            let mut entries = Vec::new();
+            for address in addresses {
+                let previous = match current.remove(&address) {
+                    Some((old_plan, entry)) if old_plan == plan => {
+                        entries.push(entry);
+                        continue;
+                    }
+                    Some((_, entry)) => Some(entry.inherited()),
+                    None => inherited.remove(&address),
+                };
+                entries.push(self.new_entry(&plan, address, previous, state.is_running, now));
+            }
+            state.listed.push(ListedBackend { plan, entries });
+        }
+        self.sync_dns_tasks(state);
+        self.refresh(state, now, true);
+    }
+
+    /// Runs exactly one DNS task for each listed host name.
+    fn sync_dns_tasks(self: &Arc<Self>, state: &mut PoolState) {
+        let endpoints = state.listed.iter().map(|listed| &listed.plan.address);
+        let names: HashSet<_> =
+            endpoints.filter(|name| name.literal().is_none()).cloned().collect();
+        state.sources.retain_lookups(&names);
+        state.dns_tasks.retain(|name, _| names.contains(name));
+        for name in names {
+            state.dns_tasks.entry(name).or_insert_with_key(|name| {
+                let work = dns::run(Arc::clone(self), name.clone());
+                Task(spawn_supervised("backend DNS refresh", work))
             });
         }
-        let changed = before.iter().copied().ne(kept.iter().map(BackendEntry::address));
-        state.sources[source].backends = kept;
-        changed
     }
 
     fn new_entry(
         self: &Arc<Self>,
-        source: usize,
+        configured: &BackendPlan,
         address: SocketAddr,
-        inherited: &mut Inherited,
+        previous: Option<InheritedBackend>,
         late: bool,
         now: Instant,
     ) -> BackendEntry {
-        let configured = &self.plan.backends[source];
-        let previous = inherited.by_address.remove(&address);
         let before = previous.as_ref().map(|previous| &previous.backend);
         let rates = &self.plan.bandwidth;
         let cap = configured.max_connections.or(self.plan.connection_limit);

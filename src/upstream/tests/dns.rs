@@ -115,7 +115,8 @@ async fn a_name_that_cannot_be_resolved_any_more_keeps_its_addresses() {
     let pool = Pool::start(named(one.address.port()), deps, None, 1);
     pool.first_checks().await;
     names.set(&[]);
-    let failed = || pool.shared().state.lock().sources[0].error.is_some();
+    let name = &pool.plan().backends[0].address;
+    let failed = || pool.shared().state.lock().sources.lookup_error(name).is_some();
     until("the resolution failed", failed).await;
     assert_eq!(spread(&pool, 2).await, HashMap::from([(one.address, 2)]));
 }
@@ -205,7 +206,8 @@ async fn a_name_that_fails_after_its_pool_was_closed_does_no_harm() {
     let (_held, resolver) = silent();
     let pool = Pool::start(named(80), PoolDeps { resolver, ..deps() }, None, 1);
     pool.close();
-    pool.shared().unresolved(0, "too late".to_owned(), time::now());
+    let source = Source::Dns(pool.plan().backends[0].address.clone());
+    assert!(!pool.shared().source_failed(source, "too late".to_owned()));
     assert_eq!(pool.snapshot().total, 0);
 }
 

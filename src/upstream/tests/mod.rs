@@ -37,6 +37,7 @@ mod protocol_checks;
 mod queue;
 mod reload;
 mod selection;
+mod sources;
 mod sticky;
 mod subsets;
 mod votes;

@@ -84,7 +84,9 @@ impl Authenticated {
     pub(in crate::proxy) fn refuse_without_backend(self, record: &mut SessionRecord) -> Refusal {
         let route = self.route(record);
         let routed = |name: &Endpoint| leads_to(route, &record.rule.plan, name);
-        if !record.rule.pool.plan().backends.iter().any(|backend| routed(&backend.address)) {
+        let members = record.rule.pool.members();
+        let configured = record.rule.pool.plan().backends.iter().map(|backend| &backend.address);
+        if !configured.chain(members.iter().map(|(name, _)| name)).any(routed) {
             let passthrough =
                 self.client_tls.as_ref().is_some_and(|client_tls| client_tls.session.is_none());
             if let Some(tls) = record.rule.tls.as_ref().filter(|_| passthrough) {
@@ -97,7 +99,7 @@ impl Authenticated {
             let route = name_of(route);
             // A rule that denies says more than the default, which may have kept the client from
             // the others.
-            let by = record.rule.pool.members().iter().find_map(|(name, address)| {
+            let by = members.iter().find_map(|(name, address)| {
                 let destination = Destination { name, address: *address, route };
                 authorization.judge(self.identity(), destination).rule.filter(|_| routed(name))
             });

@@ -1,0 +1,143 @@
+//! Where a pool's backends come from, and how the lists of several sources are merged.
+//!
+//! ```text
+//! Config ─┐                        ┌─ IP address ──────────────┐
+//!         ├─→ listed backends ─────┤                           ├─→ one backend per address
+//! Admin  ─┘                        └─ host name ─→ Dns(name) ──┘
+//! ```
+//!
+//! Each source reports its complete list, which replaces only its own previous list. Any source may
+//! list host names: the pool starts a [`Source::Dns`] source for each of them.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::net::SocketAddr;
+
+use super::plan::BackendPlan;
+use crate::base::Endpoint;
+
+/// The origin of some of a pool's backends. If two sources list the same endpoint, the settings of
+/// the earlier variant apply.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Source {
+    /// The pool's plan.
+    Config,
+    /// `tidegate backend add`.
+    Admin,
+    /// The A and AAAA records of a name that another source lists. Only the addresses in the report
+    /// are used; weight, TLS and other settings come from the entry that lists the name.
+    Dns(Endpoint),
+}
+
+/// The latest report of every source.
+#[derive(Debug, Default)]
+pub(super) struct Sources(BTreeMap<Source, Report>);
+
+#[derive(Debug, Default, PartialEq)]
+struct Report {
+    backends: Vec<BackendPlan>,
+    /// Why the last refresh failed. `backends` is then the last successful result.
+    error: Option<String>,
+}
+
+impl Sources {
+    /// Replaces the list of `source` and clears its error. Returns whether anything changed.
+    pub(super) fn set(&mut self, source: Source, backends: Vec<BackendPlan>) -> bool {
+        let report = Report { backends, error: None };
+        let changed = self.0.get(&source) != Some(&report);
+        self.0.insert(source, report);
+        changed
+    }
+
+    /// Records that `source` could not be refreshed, and keeps its list. Returns whether this is
+    /// the first failure since its last success.
+    pub(super) fn set_error(&mut self, source: Source, error: String) -> bool {
+        self.0.entry(source).or_default().error.replace(error).is_none()
+    }
+
+    /// Whether `source` has reported a list or an error.
+    pub(super) fn has_reported(&self, source: &Source) -> bool {
+        self.0.contains_key(source)
+    }
+
+    /// Whether `endpoint` is a host name whose first lookup has not finished.
+    pub(super) fn is_pending(&self, endpoint: &Endpoint) -> bool {
+        endpoint.literal().is_none() && self.lookup(endpoint).is_none()
+    }
+
+    /// Why the last lookup of the host name `endpoint` failed.
+    pub(super) fn lookup_error(&self, endpoint: &Endpoint) -> Option<&str> {
+        self.lookup(endpoint)?.error.as_deref()
+    }
+
+    /// The known addresses of `endpoint`, which is an IP address or a host name.
+    pub(super) fn addresses(&self, endpoint: &Endpoint) -> Vec<SocketAddr> {
+        if let Some(address) = endpoint.literal() {
+            return vec![address];
+        }
+        let records = self.lookup(endpoint).into_iter().flat_map(|report| &report.backends);
+        records.filter_map(|record| record.address.literal()).collect()
+    }
+
+    /// Every listed backend in order, with the addresses that it serves.
+    ///
+    /// An address is assigned to one entry only. It stays with its current `owner` while that
+    /// endpoint still has it, so that an update of one source cannot change the name or weight of
+    /// another source's backend. Otherwise it goes to the first entry that has it.
+    pub(super) fn merge<'a>(
+        &self,
+        owner: impl Fn(SocketAddr) -> Option<&'a Endpoint>,
+    ) -> Vec<(BackendPlan, Vec<SocketAddr>)> {
+        let with_addresses = |plan: &BackendPlan| (plan.clone(), self.addresses(&plan.address));
+        let mut merged: Vec<_> = self.listed().into_iter().map(with_addresses).collect();
+        let mut retained = HashMap::new();
+        for (index, (plan, addresses)) in merged.iter().enumerate() {
+            for &address in addresses {
+                if owner(address) == Some(&plan.address) {
+                    retained.entry(address).or_insert(index);
+                }
+            }
+        }
+        let mut assigned = HashSet::new();
+        for (index, (_, addresses)) in merged.iter_mut().enumerate() {
+            addresses.retain(|address| {
+                retained.get(address).is_none_or(|owner| *owner == index)
+                    && assigned.insert(*address)
+            });
+        }
+        merged
+    }
+
+    /// Drops the DNS results of all names except `names`.
+    pub(super) fn retain_lookups(&mut self, names: &HashSet<Endpoint>) {
+        self.0.retain(|source, _| !matches!(source, Source::Dns(name) if !names.contains(name)));
+    }
+
+    /// The lists that a replacement pool starts with. Errors and empty lists are left out, so that
+    /// a reload waits for a new lookup of each unresolved name.
+    pub(super) fn inherited(&self) -> Sources {
+        let known = self.0.iter().filter(|(_, report)| !report.backends.is_empty());
+        let copy = |(source, report): (&Source, &Report)| {
+            (source.clone(), Report { backends: report.backends.clone(), error: None })
+        };
+        Sources(known.map(copy).collect())
+    }
+
+    /// The entries of all sources except DNS, without endpoints that an earlier source lists.
+    fn listed(&self) -> Vec<&BackendPlan> {
+        let mut listed = Vec::new();
+        let mut earlier: HashSet<&Endpoint> = HashSet::new();
+        for (source, report) in &self.0 {
+            if !matches!(source, Source::Dns(_)) {
+                let backends = &report.backends;
+                listed.extend(backends.iter().filter(|plan| !earlier.contains(&plan.address)));
+                earlier.extend(backends.iter().map(|plan| &plan.address));
+            }
+        }
+        listed
+    }
+
+    fn lookup(&self, name: &Endpoint) -> Option<&Report> {
+        self.0.get(&Source::Dns(name.clone()))
+    }
+}
