@@ -1,15 +1,15 @@
-//! What one more request would cost at a backend: its load, and how long it takes to answer.
+//! The cost of sending one more request to a backend, based on its load and latency.
 
 use super::parts::PARTS;
 
-/// Latencies that differ by less than this are alike: else the backend that is quicker by a hair
-/// would get everything on a quiet day.
+/// Latencies within this ratio count as equal. Otherwise a marginally faster backend would get all
+/// traffic at low load.
 const ALIKE: f32 = 1.25;
-/// And so are those that differ by less than this many microseconds.
+/// An additional tolerance, in microseconds.
 const QUICK: f32 = 1000.0;
 
-/// Requests that a backend gets of which nothing is known; more when one was answered. Not only one:
-/// that may be a long poll.
+/// Maximum number of requests in flight to a backend with unknown latency before others are
+/// preferred. It is more than one because the first request may be a long poll.
 const UNKNOWN: u32 = 3;
 
 /// Connections per weight, compared without division.
@@ -20,8 +20,9 @@ pub(super) struct RelativeLoad {
 }
 
 impl RelativeLoad {
-    /// Of so many `parts` of a connection, which count `handicap` times (both in [`PARTS`]), and the
-    /// one that is about to come: an idle heavy backend is better than an idle light one.
+    /// The load including the next connection, so that an idle backend with a high weight beats an
+    /// idle one with a low weight. `parts` is the current load and `handicap` multiplies it; both
+    /// are in [`PARTS`].
     pub(super) fn with_one_more(parts: u64, weight: u32, handicap: u64) -> Self {
         let connections = parts.saturating_add(PARTS).saturating_mul(handicap);
         RelativeLoad { connections, weight: u64::from(weight) }
@@ -41,9 +42,9 @@ impl RelativeLoad {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Cost {
     pub(super) load: RelativeLoad,
-    /// Requests under way there.
+    /// Requests in flight.
     pub(super) under_way: u32,
-    /// In microseconds; `None`: not known.
+    /// In microseconds; `None` if unknown.
     pub(super) latency: Option<f32>,
 }
 
@@ -81,10 +82,10 @@ mod tests {
         for (less, more) in [
             ((9, Some(10.0)), (1, Some(100.0))),
             ((0, Some(100.0)), (11, Some(10.0))),
-            // As good as equal.
+            // Nearly equal latencies.
             ((3, Some(12.0)), (4, Some(10.0))),
             ((0, Some(0.9)), (1, Some(0.1))),
-            // Unknown: a few times.
+            // Unknown latency is tolerated for a few requests.
             ((2, None), (3, Some(10.0))),
             ((99, Some(10.0)), (3, None)),
             ((4, None), (5, None)),

@@ -1,33 +1,33 @@
-//! A number that fades with time, shared by all threads without a lock.
+//! A lock-free value that decays exponentially over time.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// After this long a number has faded to 37 %.
+/// The time constant: a value decays to 37% in this time.
 pub(super) const LIFETIME: Duration = Duration::from_secs(10);
 
-/// `| value, f32 | written at, ms |`, so that no reader sees half of a write. Times are counted from
-/// any moment that stays the same. Of two writes at the same moment one may be lost, which is one
-/// answer among many.
+/// The value (`f32`) and its write time in milliseconds, packed into one word so that reads are
+/// consistent. Times count from any fixed origin. One of two concurrent writes may be lost, which
+/// drops one sample among many.
 #[derive(Debug, Default)]
 pub(super) struct Fading(AtomicU64);
 
 impl Fading {
-    /// Whether it is 0 and needs no clock to be read.
+    /// Whether the value is 0, which needs no clock read.
     pub(super) fn is_zero(&self) -> bool {
         self.0.load(Ordering::Relaxed) == 0
     }
 
-    /// As it was written, and how long ago.
+    /// The value as it was written, and its age.
     pub(super) fn written(&self, now: Duration) -> (f32, Duration) {
         let word = self.0.load(Ordering::Relaxed);
-        // Written this moment by a thread whose `now` is later, it is as good as new.
+        // Another thread may have written with a later `now`. That counts as age 0.
         let age = (now.as_millis() as u32).wrapping_sub(word as u32) as i32;
         let age = Duration::from_millis(age.max(0) as u64);
         (f32::from_bits((word >> 32) as u32), age)
     }
 
-    /// What is left of it.
+    /// The decayed value.
     pub(super) fn value(&self, now: Duration) -> f32 {
         let (value, age) = self.written(now);
         value * rest(age)
@@ -40,7 +40,7 @@ impl Fading {
     }
 }
 
-/// What is left of 1 after `age`.
+/// The fraction that remains after `age`.
 pub(super) fn rest(age: Duration) -> f32 {
     (-age.as_secs_f32() / LIFETIME.as_secs_f32()).exp()
 }

@@ -1,39 +1,38 @@
-//! The latency of a backend as `peak_ewma` has it (Finagle's name, and linkerd's): a moving average
-//! that follows a slower answer at once, and quicker ones within ten seconds.
+//! Backend latency for `peak_ewma`, named as in Finagle and Linkerd. It is a moving average that
+//! rises immediately and falls with a time constant of 10 s.
 //!
-//! Three things differ from theirs, for they trip people over:
+//! It differs from those implementations in three ways that avoid common surprises:
 //!
-//! - One slow answer says something of that request (a long poll, a report), the second in a row
-//!   something of the backend. That holds for the very first one, too.
-//! - What is older than ten seconds is not known any more. An average that fades to nothing makes the
-//!   backend that nobody has asked for longest look many times as quick as the others.
-//! - A quicker answer behind such a silence counts at once: a backend that paused is taken back after
-//!   ten seconds, not after a minute.
+//! - A single slow response is attributed to the request, such as a long poll, and only the second
+//!   in a row to the backend. This includes the very first response.
+//! - An average older than 10 s is unknown. If it decayed to zero, the least recently used backend
+//!   would look far faster than the others.
+//! - The first response after such a gap replaces the average, so a backend that paused is used
+//!   again after 10 s rather than a minute.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::fading::{Fading, LIFETIME, rest};
 
-/// An answer that takes this many times the average is a peak.
+/// A response that takes this many times the average is a peak.
 const PEAK: f32 = 4.0;
-/// Below this many microseconds nothing is one.
+/// The minimum baseline for detecting a peak, in microseconds.
 const QUICK: f32 = 1000.0;
 
-/// See the module.
+/// A backend's peak-sensitive moving average latency, for the `peak_ewma` policy.
 #[derive(Debug, Default)]
 pub struct PeakLatency {
     /// In microseconds.
     average: Fading,
-    /// The last answer was a peak, and has not counted yet.
+    /// The last response was a peak and has not been counted.
     peaked: AtomicBool,
-    /// The average is that of one answer, which may be a peak.
+    /// The average consists of one response, which may be a peak.
     is_first: AtomicBool,
 }
 
 impl PeakLatency {
-    /// An answer has begun `latency` after its request. `now` counts from any moment that stays the
-    /// same.
+    /// Records a response's time to first byte. `now` counts from any fixed origin.
     pub fn add(&self, now: Duration, latency: Duration) {
         let latency = (latency.as_secs_f32() * 1e6).max(1.0);
         let (average, age) = self.average.written(now);
@@ -61,7 +60,7 @@ impl PeakLatency {
         self.average.set(now, next);
     }
 
-    /// In microseconds; `None`: not known, or not any more.
+    /// The average in microseconds; `None` if there is no recent sample.
     pub fn get(&self, now: Duration) -> Option<f32> {
         let (average, age) = self.average.written(now);
         (average > 0.0 && age < LIFETIME).then_some(average)
@@ -74,7 +73,7 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    /// The average in milliseconds after answers that took so many, one every millisecond.
+    /// The average in milliseconds after responses with these latencies, one per millisecond.
     fn after(answers: impl IntoIterator<Item = u32>) -> u32 {
         let latency = PeakLatency::default();
         let mut now = Duration::from_secs(7);

@@ -1,16 +1,17 @@
-//! Connections in flight per backend: this node's, exact, and the peers', as last reported. Leases
-//! count the own ones, the cluster reports them and writes what peers report, and every pick reads
-//! both by two atomics.
+//! Open connections per backend: the exact local count, and the peers' last reported count. Leases
+//! update the former, the cluster updates the latter, and each pick reads both with two atomic
+//! loads.
 //!
-//! Reports of peers are always late, and all nodes see the same backend idle at the same moment: if
-//! each sent it all new connections until the next report, it would get as many times too much as
-//! there are nodes. And every node evens out its own connections at once and exactly, so that an
-//! unevenness elsewhere is mostly gone before it can be reported. So least-connections compares the
-//! own connections and a *part* of the others': each node evens out twice its share of what is
-//! reported to it. A node that has most of the traffic takes nearly all of it on, a node among many
-//! equals a little; together they pull about twice as hard as one that sees everything, which holds
-//! against delays of a second. Two choices at random and bounds on loads need no such care; they
-//! count all in full.
+//! Peer reports are always late, and all nodes see the same backend as idle at the same time. If
+//! each sent all new connections there until the next report, the backend would be overloaded by a
+//! factor of the cluster size. Each node also balances its own connections immediately, so most
+//! remote imbalance is gone before it is reported.
+//!
+//! Least connections therefore compares the local count plus a fraction of the peers' count: twice
+//! this node's share of the traffic. A node with most of the traffic corrects nearly all of an
+//! imbalance, and one of many equal nodes corrects a little. Together they correct about twice as
+//! strongly as a single node with full knowledge, which is stable with delays of a second. Power of
+//! two choices and bounded loads need no damping and use the full count.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -23,43 +24,44 @@ use super::latency::PeakLatency;
 use super::parts::PARTS;
 use crate::base::BackendKey;
 
-/// The connections of one backend, in one pool of this node.
+/// The load of one backend in one of this node's pools.
 #[derive(Debug, Default)]
 pub struct BackendLoad {
-    /// Live or being made, on this node: raised and lowered by leases.
+    /// Open and opening connections on this node, maintained by leases.
     pub own: AtomicU32,
-    /// The peers' connections, and which part of them counts: `| count 32 | part 32 |`. One word,
-    /// so that no pick sees half of an update.
+    /// The peers' connection count (high 32 bits) and the fraction of it that applies (low 32
+    /// bits), packed so that reads are consistent.
     elsewhere: AtomicU64,
-    /// Of this node's requests and connections.
+    /// Recent failures of this node's requests and connections.
     pub failures: FailureShare,
-    /// Of this node's requests; where a policy asks for it.
+    /// The latency of this node's requests, if the policy uses it.
     pub latency: PeakLatency,
 }
 
 impl BackendLoad {
-    /// This node's.
+    /// This node's connections.
     pub fn own(&self) -> u32 {
         self.own.load(Ordering::Relaxed)
     }
 
-    /// The peers', as last reported.
+    /// The peers' connections, as last reported.
     pub fn elsewhere(&self) -> u32 {
         (self.elsewhere.load(Ordering::Relaxed) >> 32) as u32
     }
 
-    /// The whole cluster's, as last reported.
+    /// The connections of the whole cluster, as last reported.
     pub fn load(&self) -> u32 {
         self.own().saturating_add(self.elsewhere())
     }
 
-    /// Own connections and this node's part of the others', in [`PARTS`] of one.
+    /// Local connections plus the applicable fraction of the peers' connections, in [`PARTS`].
     pub fn effective_load(&self) -> u64 {
         let word = self.elsewhere.load(Ordering::Relaxed);
         u64::from(self.own()) * PARTS + (word >> 32) * (word & 0xffff_ffff)
     }
 
-    /// Peers have `count` connections, and this node has `share` (0 to 1) of all there are.
+    /// Records that peers have `count` connections, and that this node has `share` (0 to 1) of all
+    /// connections.
     pub fn update_elsewhere(&self, count: u64, share: f64) {
         let part = (2.0 * share * PARTS as f64).clamp(0.0, PARTS as f64) as u64;
         let word = count.min(u32::MAX.into()) << 32 | part;
@@ -78,21 +80,22 @@ pub struct LoadTable(RwLock<BTreeMap<BackendKey, Vec<Weak<BackendLoad>>>>);
 pub struct LoadEntry {
     /// Its rule and address.
     pub key: BackendKey,
-    /// Connections of this node.
+    /// This node's connections.
     pub own: u32,
-    /// Where they are counted: more than one while connections of a former rule of that name live.
+    /// The underlying counters. There are several while an earlier rule with this name has
+    /// connections.
     pub loads: Vec<Arc<BackendLoad>>,
 }
 
 impl LoadTable {
-    /// A new load of a backend, counted for as long as a reference to it lives.
+    /// Creates a load counter for `backend`, which is listed while a reference to it exists.
     pub fn add(&self, backend: &BackendKey) -> Arc<BackendLoad> {
         let load = Arc::new(BackendLoad::default());
         self.0.write().entry(backend.clone()).or_default().push(Arc::downgrade(&load));
         load
     }
 
-    /// All backends that are used or still have connections; loads without a reference are dropped.
+    /// All backends that are in use or still have connections. Also removes unreferenced counters.
     pub fn entries(&self) -> Vec<LoadEntry> {
         let mut all = Vec::new();
         let mut gone = false;

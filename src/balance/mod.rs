@@ -1,9 +1,9 @@
-//! Balancing: which backend is tried first, and which next when it cannot be reached. Pure: no
-//! sockets, no clock.
+//! Load balancing algorithms, which decide the order in which backends are tried. They use no
+//! sockets and no clock.
 //!
-//! A [`Selector`] is built once for a set of backends and read by all workers. For every connection
-//! it hands out [`Candidates`], a lazy order: the first is the policy's choice, and a retry is
-//! simply the next one. No backend comes twice.
+//! A [`Selector`] is built once per backend set and shared by all workers. For each connection it
+//! returns [`Candidates`], a lazy iterator. The first item is the policy's choice, a retry takes
+//! the next, and no backend is repeated.
 //!
 //! ```text
 //!    BackendLoad: connections, own and the cluster's; failures; latency
@@ -33,7 +33,7 @@ pub use rendezvous::belongs_to;
 pub use selector::{Candidates, Loads, Selector};
 pub use smooth_wrr::MAX_SEQUENCE;
 
-/// How a rule chooses among its backends.
+/// The load balancing algorithm.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Policy {
     /// Smooth weighted round robin, exact per node.
@@ -41,30 +41,30 @@ pub enum Policy {
     WeightedRoundRobin,
     /// Fewest connections per weight.
     LeastConnections,
-    /// The less loaded of two drawn at random.
+    /// The less loaded of two random backends.
     PowerOfTwo,
-    /// By the client's address, bounded in load.
+    /// Consistent hashing of the client's address, with bounded loads.
     ConsistentHash,
-    /// By weight, at random.
+    /// Weighted random selection.
     Random,
-    /// The one of two drawn at random that is likely to answer sooner, by its latency and its load.
-    /// Where no latencies are known, as of connections, the same as [`Policy::PowerOfTwo`].
+    /// Of two random backends, the one expected to respond sooner given its latency and load.
+    /// Without latencies, as for TCP, it equals [`Policy::PowerOfTwo`].
     PeakEwma,
 }
 
 impl Policy {
-    /// Whether it prefers the less loaded: a backend that has no connections yet would get them all.
+    /// Whether the policy prefers less loaded backends, and would thus flood a new backend.
     pub fn counts_load(self) -> bool {
         matches!(self, Policy::LeastConnections | Policy::PowerOfTwo | Policy::PeakEwma)
     }
 }
 
-/// A backend that can be chosen.
+/// A selectable backend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WeightedBackend {
-    /// The same on every node and over restarts, so that consistent hashing agrees.
+    /// Stable across nodes and restarts, so that consistent hashing agrees.
     pub id: u64,
-    /// Share of the traffic relative to the others; 0 takes none.
+    /// Relative share of the traffic; 0 receives none.
     pub weight: u32,
 }
 

@@ -1,4 +1,4 @@
-//! The unit of loads that are compared.
+//! The fixed-point unit for loads.
 
-/// Effective loads are counted in this many parts of a connection.
+/// One connection in the fixed-point unit of effective loads.
 pub const PARTS: u64 = 256;

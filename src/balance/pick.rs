@@ -1,12 +1,11 @@
 //! The input of one connection's pick.
 
-/// The input of one pick. Everything random in a pick follows from it, so that a pick can be
-/// replayed.
+/// The input of one pick. It determines all random choices, so a pick is reproducible.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PickSeed {
-    /// Which connection of the pool this is: 0, 1, 2, …
+    /// The connection's sequence number in the pool.
     pub number: u64,
-    /// Uniform bits.
+    /// Uniformly random bits.
     pub noise: u64,
     /// Stable hash of the client's address, the same on every node.
     pub client: u64,
@@ -19,8 +18,8 @@ impl PickSeed {
     }
 }
 
-/// SplitMix64's output function (Steele, Lea, Flood 2014): every input bit changes half the output
-/// bits, which is all the randomness a balancer needs, at a nanosecond and without a lock.
+/// SplitMix64's output function (Steele, Lea, Flood 2014). Each input bit flips half the output
+/// bits, which is enough for load balancing, takes a nanosecond and needs no lock.
 pub(super) fn mix(mut bits: u64) -> u64 {
     bits = bits.wrapping_add(0x9e37_79b9_7f4a_7c15);
     bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -1,27 +1,26 @@
 //! Consistent hashing by weighted rendezvous (Thaler, Ravishankar 1998; weights after
 //! Schindelhauer, Schomaker 2005) with bounded loads (Mirrokni, Thorup, Zadimoghaddam 2016).
 //!
-//! Every backend has a score for a client, the highest wins. When a backend leaves, only its own
-//! clients move; when a weight grows, clients move only to that backend. All nodes agree, for a
-//! score depends on nothing but the client's address and the backend's.
+//! Each backend has a score for each client, and the highest score wins. When a backend is removed,
+//! only its clients move. When a weight grows, clients move only to that backend. All nodes agree,
+//! because a score depends only on the client's and the backend's address.
 
 use super::WeightedBackend;
 use super::pick::mix;
 
-/// Connections that a backend may have beyond its bound before clients are sent past it. Without it
-/// a quiet pool would break every affinity: with two connections in all, one each is "even".
+/// Extra connections allowed above the bound. Without them, affinity would break at low load: with
+/// two connections in total, an even split allows one per backend.
 const SLACK: u64 = 64;
 
-/// Score of `backend` for `client`: in (0, ∞), the higher the better.
+/// The score of `backend` for `client`, in (0, ∞). Higher is better.
 pub(super) fn score(client: u64, backend: &WeightedBackend) -> f64 {
     let bits = mix(client ^ mix(backend.id));
-    // Uniform in (0, 1): 53 bits and a half, so that neither end is met.
+    // Uniform in (0, 1): 53 bits plus half a step, which excludes both ends.
     let uniform = ((bits >> 11) as f64 + 0.5) / (1_u64 << 53) as f64;
     f64::from(backend.weight) / -uniform.ln()
 }
 
-/// Whether `client` belongs to `backend` rather than to any of the `others`, as long as none has too
-/// many.
+/// Whether `client` hashes to `backend` rather than to any of the `others`, ignoring load bounds.
 pub fn belongs_to(
     client: u64,
     backend: &WeightedBackend,
@@ -31,8 +30,8 @@ pub fn belongs_to(
     others.all(|other| score(client, &other) <= own)
 }
 
-/// Most connections that a backend of `weight` should have when one more comes to a pool with
-/// `load` connections: 5/4 of its share, and some slack.
+/// The connection bound for a backend of `weight` when a pool with `load` connections gets one
+/// more: 5/4 of its share, plus slack.
 pub(super) fn bound(load: u64, weight: u32, total_weight: u64) -> u64 {
     let share = u128::from(load + 1) * u128::from(weight) * 5;
     (share.div_ceil(u128::from(total_weight.max(1)) * 4) as u64).saturating_add(SLACK)

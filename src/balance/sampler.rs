@@ -31,22 +31,22 @@ impl WeightedSampler {
         self.ends.last().copied().unwrap_or(0)
     }
 
-    /// One by weight among the untried; `None` when no weight is left.
+    /// Draws an untried backend by weight. Returns `None` if no weight remains.
     pub(super) fn draw(&self, bits: u64, tried: &TriedSet) -> Option<usize> {
         if tried.is_empty() {
             let total = self.total();
             return (total > 0).then(|| self.owner(below(bits, total)));
         }
-        // A retry: rare, so that a scan is cheaper than keeping a structure.
+        // Retries are rare, so a scan is cheaper than maintaining an index.
         self.among(bits, |index| !tried.contains(index))
     }
 
-    /// A second one by weight, not `first` and not tried.
+    /// Draws an untried backend other than `first` by weight.
     pub(super) fn draw_other(&self, bits: u64, first: usize, tried: &TriedSet) -> Option<usize> {
         if !tried.is_empty() {
             return self.among(bits, |index| index != first && !tried.contains(index));
         }
-        // Closes the gap that `first` leaves, draws, and opens it again.
+        // Draw from the range without `first`, then shift the result past it.
         let own = self.weight(first);
         let rest = self.total() - own;
         let drawn = below(bits, rest);

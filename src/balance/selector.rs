@@ -18,9 +18,9 @@ const DRAWS: usize = 8;
 /// A failing backend is on trial for at least 1/32 of its weighted share of the picks.
 const MAX_TRIAL_PENALTY: u64 = 32 * PARTS;
 
-/// Connections per backend now, by index.
+/// The current load of each backend, by index.
 pub trait Loads {
-    /// Of backend `index`, over the whole cluster as far as it is known.
+    /// The cluster-wide connection count of backend `index`, as far as it is known.
     fn load(&self, index: usize) -> u32;
 
     /// The load that least-connections compares, in [`PARTS`] of a connection: see
@@ -40,13 +40,12 @@ pub trait Loads {
         PARTS
     }
 
-    /// How long backend `index` takes to answer, in microseconds; `None`: not known.
+    /// The latency of backend `index` in microseconds; `None` if unknown.
     fn latency(&self, _index: usize) -> Option<f32> {
         None
     }
 
-    /// The weight that backend `index` will have, which has `weight` now: less, where it has come up a
-    /// moment ago.
+    /// The weight of backend `index` after slow start, given its current `weight`.
     fn whole_weight(&self, _index: usize, weight: u32) -> u32 {
         weight
     }
@@ -71,7 +70,7 @@ enum Method {
 }
 
 impl Selector {
-    /// Compiles `policy` for `backends`; those of weight 0 are never handed out.
+    /// Compiles `policy` for `backends`. Backends with weight 0 are never selected.
     pub fn new(policy: Policy, backends: &[WeightedBackend]) -> Self {
         let method = match policy {
             Policy::WeightedRoundRobin => {
@@ -88,14 +87,13 @@ impl Selector {
         Selector { backends: backends.into(), total_weight, method }
     }
 
-    /// The backends for one connection, in order of preference. Lazy: nothing is computed before it
-    /// is needed.
+    /// The backends for one connection in order of preference, computed lazily.
     pub fn candidates<'a, L: Loads>(&'a self, seed: PickSeed, loads: &'a L) -> Candidates<'a, L> {
         Candidates { selector: self, loads, seed, noise: seed.noise, tried: TriedSet::default() }
     }
 }
 
-/// Backends in order of preference, each at most once; ends when all were handed out.
+/// Yields each backend once, in order of preference.
 #[derive(Debug)]
 pub struct Candidates<'a, L> {
     selector: &'a Selector,
@@ -139,9 +137,9 @@ impl<L: Loads> Candidates<'_, L> {
         self.noise
     }
 
-    /// This connection's place in the sequence. A retry does not advance it, so first choices stay
-    /// exact; it is drawn from the sequence, and so by weight: the next in line would be the same
-    /// neighbour every time, and would get all of a dead backend's share.
+    /// The backend at this connection's round-robin position. A retry does not advance the
+    /// position, so first choices stay exact. It draws a random position instead, because the next
+    /// backend in line would otherwise receive a dead backend's whole share.
     fn next_in(&mut self, sequence: &[u32]) -> Option<usize> {
         let length = sequence.len() as u64;
         let mut place = self.seed.number.checked_rem(length)? as usize;
@@ -152,7 +150,7 @@ impl<L: Loads> Candidates<'_, L> {
             }
             place = below(self.bits(), length) as usize;
         }
-        // Nearly all were tried: the next one that is left.
+        // Nearly all backends were tried, so scan for a remaining one.
         let (before, from) = sequence.split_at(place);
         let mut order = from.iter().chain(before).map(|&index| index as usize);
         order.find(|&index| !self.tried.contains(index))
@@ -235,8 +233,8 @@ impl<L: Loads> Candidates<'_, L> {
         below(bits, bound) < u64::from(weight) * PARTS
     }
 
-    /// Whether backend `index`, which came up a moment ago, is passed over this time: with the fewest
-    /// connections of all it would get every one, and gets half as many again as its weight says.
+    /// Whether backend `index` is skipped because it is in slow start. With the fewest connections
+    /// it would win every pick, so it is limited to 1.5 times its current weighted share.
     fn is_held_back(&self, index: usize, weight: u32) -> bool {
         self.loads.whole_weight(index, weight) > weight && {
             let drawn = below(mix(self.seed.noise ^ index as u64), 2 * self.selector.total_weight);
@@ -244,7 +242,7 @@ impl<L: Loads> Candidates<'_, L> {
         }
     }
 
-    /// One of two drawn by weight: the second where `is_better` says so of the first and it.
+    /// Draws two backends by weight, and takes the second if `is_better(first, second)`.
     fn two_choices(
         &self,
         sampler: &WeightedSampler,
@@ -268,9 +266,9 @@ impl<L: Loads> Candidates<'_, L> {
         Some(if takes_second { second } else { first })
     }
 
-    /// What is there counts by the weight of now, and the one that is about to come by the whole one:
-    /// with a tenth of its weight it would be as many as ten elsewhere, and a quiet pool would send
-    /// nothing to a backend that is to warm up.
+    /// Scales existing connections by the current weight, but the next connection by the full
+    /// weight. At 10% weight that one connection would count as ten, and a quiet pool would never
+    /// warm the backend up.
     fn relative_load(&self, index: usize, parts: u64, penalty: u64) -> RelativeLoad {
         let weight = self.selector.backends[index].weight;
         let whole = self.loads.whole_weight(index, weight).max(weight);
@@ -282,7 +280,7 @@ impl<L: Loads> Candidates<'_, L> {
         RelativeLoad::with_one_more(parts, whole, factor)
     }
 
-    /// Of backend `index`, by the connections of all nodes.
+    /// The relative load of backend `index`, counting the connections of all nodes.
     fn full_load(&self, index: usize) -> RelativeLoad {
         self.relative_load(index, u64::from(self.loads.load(index)) * PARTS, PARTS)
     }
@@ -295,7 +293,7 @@ impl<L: Loads> Candidates<'_, L> {
         }
     }
 
-    /// The highest score among those within their bound, else the highest of all.
+    /// The highest-scoring backend within its load bound, or else the highest-scoring overall.
     fn rendezvous(&self) -> Option<usize> {
         let count = self.selector.backends.len();
         let load: u64 = (0..count).map(|index| u64::from(self.loads.load(index))).sum();

@@ -1,5 +1,5 @@
-//! Whole policies in virtual time: real loads and selectors, before backends that queue what they
-//! cannot work at, pause, fail fast or begin cold.
+//! Simulates the policies in virtual time, with real load counters and selectors. The simulated
+//! backends queue requests, pause, fail fast or start cold.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
@@ -15,14 +15,14 @@ use super::*;
 const MS: u64 = 1000;
 const SECOND: u64 = 1000 * MS;
 
-/// A backend that works at four requests at once.
+/// A backend that processes four requests concurrently.
 #[derive(Default)]
 struct Server {
     load: BackendLoad,
     working: u32,
-    /// When those came that wait.
+    /// Arrival times of the queued requests.
     queue: VecDeque<u64>,
-    /// Takes this many times as long as others.
+    /// A multiplier for its service time.
     slowness: u64,
     fails: bool,
     paused_until: u64,
@@ -36,14 +36,14 @@ struct World {
     now: u64,
     next: u64,
     numbers: u64,
-    /// Requests a second.
+    /// Requests per second.
     rate: f64,
-    /// When requests end, of which backend, and when they came.
+    /// The end time, backend and arrival time of each request in progress.
     ends: BinaryHeap<Reverse<(u64, usize, u64)>>,
     latencies: Vec<u64>,
 }
 
-/// What a choice sees at this time.
+/// The loads as a pick sees them at one point in time.
 struct Now<'a>(&'a [Server], Duration);
 
 impl Loads for Now<'_> {
@@ -106,7 +106,7 @@ impl World {
         self.work(chosen);
     }
 
-    /// Has a backend begin with what waits, as far as it can.
+    /// Starts as many queued requests as the backend has capacity for.
     fn work(&mut self, index: usize) {
         while self.servers[index].working < 4
             && let Some(came) = self.servers[index].queue.pop_front()
@@ -151,7 +151,7 @@ const COUNTING: [Policy; 3] = [Policy::LeastConnections, Policy::PowerOfTwo, Pol
 
 #[test]
 fn peak_ewma_answers_sooner_where_backends_differ() {
-    // The three quick ones can do five times as much.
+    // The three fast backends can handle five times this rate.
     let mean = |policy| {
         let mut world = World::new(policy, &[10, 1, 1, 1], 250.0);
         world.run(5 * SECOND);
@@ -194,7 +194,7 @@ fn a_backend_that_paused_or_begins_cold_is_not_flooded_and_comes_back() {
             world.run(10 * MS);
             most = most.max(world.servers[0].load.own());
         }
-        // Else 200 a second would have come to it.
+        // An even share would be 200 requests per second.
         assert!(most < 40, "{what}: {most} at once");
         world.servers[0].slowness = 1;
         world.run(20 * SECOND);

@@ -1,17 +1,17 @@
-//! Smooth weighted round robin (nginx's algorithm), computed once: the sequence is then only read,
-//! by all workers, with one atomic index between them.
+//! Smooth weighted round robin, as in nginx. The sequence is precomputed, and all workers read it
+//! through one atomic index.
 
-/// Longest sequence for an ordinary pool. Weights that need more are rounded to `1 / MAX_SEQUENCE`
-/// of the whole; a pool of more backends than this has one turn for each at least.
+/// Maximum length of the round-robin sequence. Weights that need more are rounded to multiples of
+/// `1 / MAX_SEQUENCE` of the total. Every backend gets at least one turn, even if that exceeds it.
 pub const MAX_SEQUENCE: u64 = 4096;
 
-/// Backend indexes in smooth order. Over one length of it (from any place on, for it repeats) each
-/// backend comes exactly as often as its weight says, and never more than one turn ahead of its
-/// share. Backends of weight 0 do not come; empty when there are no others.
+/// Backend indexes in smooth order. In any full cycle each backend appears exactly in proportion to
+/// its weight, and it is never more than one turn ahead of its share. Backends with weight 0 are
+/// omitted.
 pub(super) fn sequence(weights: &[u32]) -> Box<[u32]> {
     let turns = turns(weights);
     let total: i64 = turns.iter().sum();
-    // Per backend: its share so far less what it has got, in units of 1/total.
+    // Each backend's share so far minus its turns so far, in units of 1/total.
     let mut credit = vec![0_i64; turns.len()];
     (0..total)
         .map(|_| {
@@ -28,8 +28,8 @@ pub(super) fn sequence(weights: &[u32]) -> Box<[u32]> {
         .collect()
 }
 
-/// Turns of each backend in one sequence: the weights in lowest terms, scaled down when their sum
-/// is beyond the bound, never to nothing.
+/// The turns of each backend per cycle: the weights in lowest terms, scaled down if their sum
+/// exceeds [`MAX_SEQUENCE`], but never to zero.
 fn turns(weights: &[u32]) -> Vec<i64> {
     let divisor = weights.iter().copied().filter(|&w| w > 0).fold(0, gcd).max(1);
     let lowest: Vec<u64> = weights.iter().map(|w| u64::from(w / divisor)).collect();

@@ -1,4 +1,4 @@
-//! The backends that a connection was given already: a bit set, inline for the usual pool.
+//! A bit set of the backends that a connection has already tried.
 
 /// A set of backend indexes. Up to 128 backends it needs no allocation.
 #[derive(Clone, Debug, Default)]

@@ -1,4 +1,4 @@
-//! The plan of a circuit breaker, and which answers count as failures to it.
+//! Circuit breaker settings, and the classification of responses as failures.
 
 use std::fmt;
 use std::num::NonZeroU32;
@@ -6,21 +6,21 @@ use std::time::Duration;
 
 use crate::base::Ratio;
 
-/// When a backend gets no requests for a while, because those before have failed.
+/// Circuit breaker settings: when a failing backend temporarily stops receiving requests.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct BreakerPlan {
-    /// Failures in a row that open the circuit; 0: none do.
+    /// Consecutive failures that open the circuit; 0 disables this trigger.
     pub failures: u32,
-    /// The share of failures within [`ErrorRate::WINDOW`](super::ErrorRate::WINDOW) that opens it;
-    /// `None`: none does.
+    /// The error rate within [`ErrorRate::WINDOW`](super::ErrorRate::WINDOW) that opens the
+    /// circuit; `None` disables this trigger.
     pub error_rate: Option<Ratio>,
-    /// Fewer requests than this within that time say nothing about the share.
+    /// The minimum number of requests in that window for the error rate to apply.
     pub min_requests: u32,
-    /// An answer that begins later than this counts as a failure; `None`: however late.
+    /// A response whose time to first byte exceeds this is a failure; `None` sets no limit.
     pub max_latency: Option<Duration>,
-    /// From the last failure to the next probe.
+    /// The time from the last failure to the next probe.
     pub open_for: Duration,
-    /// Requests at once in one pool, from one node; `None`: any number.
+    /// Maximum number of concurrent requests per pool and node; `None` sets no limit.
     pub max_requests: Option<NonZeroU32>,
 }
 
@@ -37,28 +37,28 @@ impl Default for BreakerPlan {
     }
 }
 
-/// What was wrong with an answer.
+/// Why a response counts as a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AnswerFault {
-    /// A status that says that the server has failed.
+    /// A server error status.
     Status(u16),
-    /// It began too late.
+    /// The time to first byte exceeded `max_latency`.
     Late(Duration),
 }
 
 impl BreakerPlan {
-    /// Whether circuits ever open. Without, the plan only says how many requests there may be.
+    /// Whether circuits can open. If not, the plan only limits concurrent requests.
     pub fn opens(&self) -> bool {
         self.failures > 0 || self.error_rate.is_some()
     }
 
-    /// What is wrong with an answer of this status that took `took` to begin. A 404 is an answer, and
-    /// so is a 429: the client asks too often, and would elsewhere. A 503 is none, also with
-    /// `Retry-After`: to be left alone is what it asks for.
+    /// Classifies a response by its status and its time to first byte. A 404 is not a failure, nor
+    /// is a 429, which the client would also get from other backends. A 503 is a failure even with
+    /// `Retry-After`, because the backend is asking for less traffic.
     pub fn fault(&self, status: u16, took: Duration) -> Option<AnswerFault> {
         match status {
             500 | 502..=504 => Some(AnswerFault::Status(status)),
-            // Another protocol has begun, or an error of the client was found late.
+            // Latency is irrelevant for protocol upgrades and client errors.
             101 | 400..=499 => None,
             _ => self.max_latency.filter(|most| took > *most).map(|_| AnswerFault::Late(took)),
         }

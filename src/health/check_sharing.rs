@@ -1,62 +1,61 @@
-//! Sharing of health checks among the nodes. In a cluster of more than a few nodes each backend is
-//! checked by [`CHECKERS`] of them, so that it is checked no more often than by a small cluster;
-//! the others take their majority.
+//! Distributes health checks among nodes. In a large cluster, [`CHECKERS`] nodes check each backend
+//! and the others adopt their majority, so a backend gets no more checks than in a small cluster.
 //!
-//! Every node has a rank for each backend (rendezvous hashing, Thaler, Ravishankar 1998). A node
-//! stops checking when [`CHECKERS`] peers of a higher rank have a fresh vote on the backend. So the
-//! decision rests on the votes that *are there*, not on a list of nodes that should vote:
+//! Every node has a rank for each backend (rendezvous hashing; Thaler, Ravishankar 1998). A node
+//! stops checking when [`CHECKERS`] higher-ranked peers have a fresh vote on the backend. The
+//! decision thus depends on the votes that exist, not on which nodes ought to vote:
 //!
-//! - a checker only stops when its successor has voted, and is replaced when its vote is gone:
-//!   there is no moment without checkers, whatever nodes think of the membership;
-//! - a node that does not have the backend, does not check it, or withholds its verdicts because it
-//!   doubts itself, never takes a checker's place;
-//! - nodes that disagree about the membership check too much for a moment, never too little.
+//! - A checker stops only after its successor has voted, and is replaced when its vote disappears.
+//!   A backend always has checkers, whatever the nodes' view of the membership.
+//! - A node that lacks the backend, does not check it, or withholds its verdicts because it is
+//!   impaired never displaces a checker.
+//! - Nodes that disagree about the membership briefly check too often, never too rarely.
 //!
-//! The list of nodes only says which are next in rank for a check that is missing, so that not all
-//! of them take it over.
+//! The member list only determines which nodes are next in rank, so that a missing check is not
+//! taken over by all nodes.
 
 use std::sync::Arc;
 
 use super::votes::Vote;
 use crate::base::{NodeId, stable_hash};
 
-/// Nodes that check a backend. Three: the least of which one may be wrong or just dead without a
-/// tie, and of which each has the two others that it takes to doubt its own verdict. It would take
-/// five to bear two.
+/// The number of nodes that check each backend. Three is the minimum that tolerates one wrong or
+/// dead checker without a tie, and gives each checker the two peers needed to doubt its own
+/// verdict. Tolerating two would take five.
 pub const CHECKERS: usize = 3;
-/// In clusters of up to so many nodes all of them check, unless configured otherwise.
+/// By default, every node runs all checks in clusters of up to this size.
 pub const ALL_BELOW: usize = 5;
 
-/// How checks are shared, as this node sees it now.
+/// This node's current view of how checks are distributed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckSharing {
     /// This node.
     pub own: NodeId,
-    /// Nodes that share, this one included; itself alone when it should rely on no other.
+    /// The participating nodes including this one, or only this one if it must not rely on peers.
     pub nodes: Arc<[NodeId]>,
-    /// Up to so many nodes all of them check.
+    /// Every node runs all checks in clusters of up to this size.
     pub all_below: usize,
 }
 
-/// Whether this node is to check a backend.
+/// Whether this node has to check a backend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CheckDuty {
-    /// It is.
+    /// This node checks it.
     On,
-    /// It is not: enough others do.
+    /// Enough other nodes check it.
     Off,
-    /// Too few do, but other nodes are next in rank.
+    /// Too few nodes check it, but others are next in rank.
     Spare,
 }
 
 impl CheckSharing {
-    /// Of a node that checks everything itself.
+    /// The view of a node that runs all checks itself.
     pub fn alone() -> Self {
         CheckSharing { own: NodeId(0), nodes: Arc::new([]), all_below: ALL_BELOW }
     }
 
-    /// Whether this node is to check `backend` (its [`crate::base::BackendKey::id`]), on which its
-    /// peers have cast `votes`.
+    /// Whether this node has to check `backend` (its [`crate::base::BackendKey::id`]), given the
+    /// peers' `votes` on it.
     pub fn duty(&self, backend: u64, votes: &[Vote]) -> CheckDuty {
         if self.nodes.len() <= self.all_below {
             return CheckDuty::On;
@@ -76,8 +75,8 @@ impl CheckSharing {
     }
 }
 
-/// The rank of a node for a backend: the lowest first. By node, not by boot: a node that restarts
-/// with its id gets its rank back.
+/// A node's rank for a backend; lower values come first. It depends on the node ID and not the boot
+/// ID, so a node keeps its rank across restarts.
 fn rank(backend: u64, node: NodeId) -> (u64, NodeId) {
     (stable_hash(backend, &node.0.to_le_bytes()), node)
 }
@@ -146,7 +145,7 @@ mod tests {
     fn a_lost_checker_is_replaced_by_one_node_and_no_other_changes() {
         for backend in 0..200 {
             let before = on_duty(backend, 20, &[]);
-            // It has died: it neither votes nor is it in the peers' list of nodes.
+            // The node has died, so it neither votes nor appears in the member list.
             let gone = before[1];
             let voters = [before[0], before[2]];
             let nodes: Arc<[NodeId]> = (1..=20).filter(|node| *node != gone).map(NodeId).collect();
@@ -170,13 +169,13 @@ mod tests {
     #[test]
     fn a_member_that_never_votes_takes_no_place() {
         for backend in 0..50 {
-            // The three of the highest rank have another configuration.
+            // The three highest-ranked nodes have a different configuration.
             let silent = on_duty(backend, 20, &[]);
             assert_eq!(with_duty(CheckDuty::Spare, backend, 20, &[]).len(), 17, "they stand by");
             let others: Vec<u64> = (1..=20).filter(|node| !silent.contains(node)).collect();
             let on = on_duty(backend, 20, &others);
             let spare = with_duty(CheckDuty::Spare, backend, 20, &others);
-            // Three of those that stood by are still needed, the others are not.
+            // Three of the standby nodes are still needed.
             let needed = others.iter().filter(|node| on.contains(node) || spare.contains(node));
             assert_eq!(needed.count(), CHECKERS, "{on:?} {spare:?}");
         }
@@ -200,7 +199,7 @@ mod tests {
             assert_eq!(after.len(), CHECKERS);
             replaced += usize::from(after != before);
         }
-        // 3 places of 21 are the newcomer's.
+        // The new node should get 3 of every 21 assignments.
         assert!((10..50).contains(&replaced), "{replaced}");
     }
 }

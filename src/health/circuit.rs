@@ -1,5 +1,5 @@
-//! The circuit of one backend at one node: closed, it gets requests; open, it gets none, until one of
-//! them, the probe, has gone well.
+//! The circuit breaker state of one backend on one node. While the circuit is open, the backend
+//! receives no requests until a probe succeeds.
 //!
 //! ```text
 //!            requests failed here, or at most of the nodes that use it
@@ -9,59 +9,59 @@
 //!                                                           open_for later
 //! ```
 //!
-//! Nodes tell each other three moments of each backend ([`Stance`]): when they last used it, when their
-//! requests last failed, when a probe of theirs last went well. A probe that went well makes all
-//! failures before it void, whoever saw them; so the order in which the news come does not matter.
-//! Which node may probe is not decided here, but by who holds the cluster's one permit for it.
+//! For each backend, nodes exchange a [`Stance`]: whether they use it, when their requests last
+//! failed, and when their probe last succeeded. A successful probe cancels all earlier failures on
+//! all nodes, so the order in which reports arrive does not matter. A cluster-wide permit, managed
+//! elsewhere, decides which node may probe.
 
 use std::time::{Duration, Instant};
 
-/// A node uses a backend for so long after its last request there.
+/// A node counts as a user of a backend for this long after its last request.
 const USED_FOR: Duration = Duration::from_secs(10);
-/// Failures count for the other nodes for so long; a node that has no more requests for the backend
-/// does not find out that it is well again.
+/// How long a failure counts on other nodes. It has to expire, because a node without further
+/// requests never learns that the backend has recovered.
 const FAILED_FOR: Duration = Duration::from_secs(60);
-/// A probe that went well is told for so long.
+/// How long a successful probe is advertised.
 const CURED_FOR: Duration = Duration::from_secs(60);
-/// A probe without a result is given up after so long, though its request may go on. Until then it counts,
-/// and keeps the next one back for no longer than a failure would: its client may be what is slow.
+/// A probe without a result is abandoned after this time, although its request may continue. Until
+/// then its result counts. It delays the next probe no longer than a failure would, because the
+/// client may be the slow side.
 const LONGEST_PROBE: Duration = Duration::from_secs(60);
-/// From a probe that could not be sent, because another node sends one, to the next attempt.
+/// The delay before retrying a probe that was postponed because another node is probing.
 const RETRY: Duration = Duration::from_secs(1);
-/// A node whose probe has failed lets the others go first by so much: it may be the one whose way to
-/// the backend is broken.
+/// An extra delay for the node whose probe failed, so that another node goes next. The problem may
+/// be this node's network path.
 const TURN: Duration = Duration::from_millis(500);
 
 /// The circuit of one backend at one node.
 #[derive(Clone, Debug, Default)]
 pub struct Circuit {
     open: Option<OpenCircuit>,
-    /// When this node last sent a request there.
+    /// When this node last sent a request to the backend.
     used: Option<Instant>,
-    /// When its requests last failed so that the circuit opened, or a probe; `None`: not since the
-    /// last cure.
+    /// When local requests last opened the circuit or a local probe failed; `None` if a probe has
+    /// succeeded since.
     failed: Option<Instant>,
-    /// When its own probe last went well.
+    /// When a local probe last succeeded.
     cured: Option<Instant>,
-    /// When a probe of any node last went well.
+    /// When a probe of any node last succeeded.
     last_cure: Option<Instant>,
-    /// Whether other nodes have a stance on the backend.
+    /// Whether any peer reports on the backend.
     in_company: bool,
     probes: u64,
 }
 
-/// What an open circuit waits for.
 #[derive(Clone, Debug)]
 struct OpenCircuit {
     since: Instant,
     reason: String,
-    /// The last failure for which it is open: a cure must be later.
+    /// The latest failure. Only a probe that succeeds after it closes the circuit.
     failure: Instant,
-    /// The time for the next probe.
+    /// When the next probe is due.
     probe_at: Instant,
-    /// From one probe to the next, as far as the first one does not tell more.
+    /// The time between probes while no result arrives.
     open_for: Duration,
-    /// Those under way, the latest last.
+    /// Probes in flight, oldest first.
     probes: Vec<Probe>,
 }
 
@@ -71,35 +71,35 @@ struct Probe {
     began: Instant,
 }
 
-/// What one node tells the others of a backend.
+/// One node's report on a backend's circuit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stance {
-    /// It has sent requests there lately.
+    /// The node has recently sent requests to the backend.
     pub uses: bool,
-    /// When its requests last failed; `None`: not since they last went well.
+    /// When its requests last failed; `None` if the backend has recovered since.
     pub failed: Option<Instant>,
-    /// When its probe last went well, if that was lately.
+    /// When its probe last succeeded, if that was recent.
     pub cured: Option<Instant>,
 }
 
-/// An open circuit, for people.
+/// The status of an open circuit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CircuitState {
-    /// Since when it is open.
+    /// When it opened.
     pub since: Instant,
     /// Why it was opened.
     pub reason: String,
-    /// A probe is under way, or waits for a request.
+    /// A probe is due or in flight.
     pub half_open: bool,
 }
 
 impl Circuit {
-    /// This node sends requests to the backend.
+    /// Records that this node is sending requests to the backend.
     pub fn record_use(&mut self, now: Instant) {
         self.used = Some(now);
     }
 
-    /// Opens the circuit, because requests of this node have failed; whether it was closed.
+    /// Opens the circuit because local requests have failed. Returns whether it was closed before.
     pub fn trip(&mut self, now: Instant, reason: String, open_for: Duration) -> bool {
         if self.open.is_some() {
             return false;
@@ -115,8 +115,9 @@ impl Circuit {
         self.open = Some(OpenCircuit { since: now, reason, failure, probe_at, open_for, probes });
     }
 
-    /// Applies what the other nodes say. Whether most of those that use the backend see it fail, this
-    /// one not: then [`Circuit::join_peers`] is to be called, unless the backend must stay in use.
+    /// Applies the peers' reports. Returns `true` if the circuit is closed although most nodes that
+    /// use the backend see it fail. The caller then calls [`Circuit::join_peers`], unless the
+    /// backend must stay in service.
     pub fn apply_peers(&mut self, now: Instant, peers: &[Stance], open_for: Duration) -> bool {
         self.in_company = !peers.is_empty();
         let cures = peers.iter().filter_map(|peer| peer.cured).chain(self.last_cure);
@@ -131,13 +132,14 @@ impl Circuit {
         if self.last_cure >= Some(open.failure) {
             self.open = None;
         } else if let Some(failure) = failures.into_iter().max() {
-            // One probe at a time, and one in `open_for`, whoever sends it.
+            // The whole cluster sends at most one probe per `open_for`.
             open.probe_at = open.probe_at.max(failure + open_for);
         }
         false
     }
 
-    /// Opens the circuit for the failures of `peers`, after [`Circuit::apply_peers`] has asked for it.
+    /// Opens the circuit for the failures of `peers`, after [`Circuit::apply_peers`] returned
+    /// `true`.
     pub fn join_peers(&mut self, now: Instant, peers: &[Stance], open_for: Duration) {
         let failures = || peers.iter().filter_map(|peer| self.uncured(now, peer));
         if let (None, Some(last)) = (&self.open, failures().max()) {
@@ -151,12 +153,12 @@ impl Circuit {
         }
     }
 
-    /// When requests of `peer` last failed, if that still says something.
+    /// The last failure of `peer`, unless it has expired or a later probe succeeded.
     fn uncured(&self, now: Instant, peer: &Stance) -> Option<Instant> {
         peer.failed.filter(|at| Some(*at) > self.last_cure && now < *at + FAILED_FOR)
     }
 
-    /// What this node has to say.
+    /// This node's report for its peers.
     pub fn stance(&self, now: Instant) -> Stance {
         Stance {
             uses: self.used.is_some_and(|at| now < at + USED_FOR),
@@ -165,19 +167,19 @@ impl Circuit {
         }
     }
 
-    /// The open circuit; `None`: it is closed.
+    /// The status of the open circuit, or `None` if it is closed.
     pub fn state(&self, now: Instant) -> Option<CircuitState> {
         let OpenCircuit { since, reason, probes, probe_at, .. } = self.open.as_ref()?;
         let half_open = !probes.is_empty() || now >= *probe_at;
         Some(CircuitState { since: *since, reason: reason.clone(), half_open })
     }
 
-    /// Whether the backend gets no requests but probes.
+    /// Whether the backend receives only probes.
     pub fn is_open(&self) -> bool {
         self.open.is_some()
     }
 
-    /// When a probe may be sent; `None`: the circuit is closed.
+    /// When the next probe may be sent, or `None` if the circuit is closed.
     pub fn next_probe(&self) -> Option<Instant> {
         let open = self.open.as_ref()?;
         let silence = open.open_for.clamp(RETRY, LONGEST_PROBE);
@@ -185,14 +187,14 @@ impl Circuit {
         Some(silent.map_or(open.probe_at, |at| at.max(open.probe_at)))
     }
 
-    /// The backend is up by its checks again: it need not wait for its probe.
+    /// Makes the next probe due now, because health checks saw the backend recover.
     pub fn hasten_probe(&mut self, now: Instant) {
         if let Some(open) = &mut self.open {
             open.probe_at = open.probe_at.min(now);
         }
     }
 
-    /// Begins a probe, when it is time for one; returns its number.
+    /// Starts a probe if one is due, and returns its number.
     pub fn begin_probe(&mut self, now: Instant) -> Option<u64> {
         self.next_probe().filter(|at| *at <= now)?;
         self.probes += 1;
@@ -202,15 +204,15 @@ impl Circuit {
         Some(self.probes)
     }
 
-    /// The probe cannot be sent now: another node may be sending one.
+    /// Postpones a probe because another node may be probing.
     pub fn postpone_probe(&mut self, number: u64, now: Instant) {
         if let Some((open, _)) = self.take_probe(number) {
             open.probe_at = open.probe_at.max(now + RETRY);
         }
     }
 
-    /// The probe has ended: the backend did what was asked of it, or not; `None`: that is not known,
-    /// because the client went away. Results of probes that were given up come too late.
+    /// Records whether a probe succeeded. `None` means that the client disconnected before there
+    /// was a result. Results of abandoned probes are ignored.
     pub fn end_probe(&mut self, number: u64, now: Instant, good: Option<bool>, open_for: Duration) {
         let turn = if self.in_company { TURN } else { Duration::ZERO };
         let Some((open, began)) = self.take_probe(number) else { return };
@@ -223,7 +225,8 @@ impl Circuit {
                 (open.failure, open.probe_at) = (now, now + open_for + turn);
                 self.failed = Some(now);
             }
-            // Clients that give up one after the other are a sign, and no proof.
+            // A client that gave up after waiting suggests a hanging backend, so delay the next
+            // probe without counting a failure.
             None if now >= began + RETRY && open.probes.is_empty() => {
                 open.probe_at = now + open_for;
             }
@@ -231,7 +234,7 @@ impl Circuit {
         }
     }
 
-    /// A probe has ended that had begun then.
+    /// Removes probe `number` and returns its start time.
     fn take_probe(&mut self, number: u64) -> Option<(&mut OpenCircuit, Instant)> {
         let open = self.open.as_mut()?;
         let place = open.probes.iter().position(|probe| probe.number == number)?;

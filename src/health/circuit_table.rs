@@ -1,5 +1,5 @@
-//! The circuits of a node's backends, where its pools and its cluster meet: pools open and close them,
-//! the cluster reads their stances and brings those of the other nodes.
+//! The table through which pools and the cluster share circuits. Pools open and close them, and the
+//! cluster sends their state to peers and stores the peers' reports.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -10,7 +10,7 @@ use parking_lot::{Mutex, RwLock};
 use super::circuit::{Circuit, Stance};
 use crate::base::BackendKey;
 
-/// One backend's circuit, with what the other nodes say of it.
+/// One backend's circuit together with the peers' reports on it.
 #[derive(Debug, Default)]
 pub struct SharedCircuit {
     circuit: Mutex<Circuit>,
@@ -23,7 +23,7 @@ impl SharedCircuit {
         change(&mut self.circuit.lock())
     }
 
-    /// The other nodes' stances from now on; those without any are left out.
+    /// Replaces the peers' reports. Peers without a report are omitted.
     pub fn set_peers(&self, stances: Vec<Stance>) {
         *self.peers.lock() = stances;
     }
@@ -46,8 +46,8 @@ impl SharedCircuit {
 pub struct CircuitTable(RwLock<BTreeMap<u64, Weak<SharedCircuit>>>);
 
 impl CircuitTable {
-    /// The circuit of `backend`: the same one for as long as there is a reference to it, so that a
-    /// reload keeps it.
+    /// The circuit of `backend`. It is the same object while any reference exists, so it persists
+    /// across reloads.
     pub fn circuit(&self, backend: &BackendKey) -> Arc<SharedCircuit> {
         let mut all = self.0.write();
         let id = backend.id();

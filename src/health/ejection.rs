@@ -1,23 +1,24 @@
-//! Outlier ejection: a backend that refuses connections is not used for a while, longer each time.
+//! Outlier ejection: a failing backend is excluded temporarily, for longer each time.
 
 use std::time::{Duration, Instant};
 
 use super::plan::OutlierPlan;
 
-/// Longest ejection, unless the plan's first one is longer.
+/// Maximum ejection time, unless `eject_for` is longer.
 const CEILING: Duration = Duration::from_secs(300);
 
-/// The ejections of one backend.
+/// The ejection state of one backend.
 #[derive(Clone, Debug, Default)]
 pub struct Ejection {
     until: Option<Instant>,
-    /// How long the last one was, and when it ended.
+    /// The length and end time of the last ejection.
     last: Option<(Duration, Instant)>,
 }
 
 impl Ejection {
-    /// Ejects the backend and returns for how long: twice as long as the time before, up to a
-    /// ceiling; from the beginning again when it stayed well for as long as that.
+    /// Ejects the backend and returns the ejection time. The time doubles with each ejection up to
+    /// a maximum, and resets once the backend has stayed in service for as long as its last
+    /// ejection.
     pub fn eject(&mut self, plan: &OutlierPlan, now: Instant) -> Duration {
         let length = match self.last {
             Some((length, end)) if now.saturating_duration_since(end) < length => {
@@ -30,12 +31,12 @@ impl Ejection {
         length
     }
 
-    /// The end of the ejection; `None` when there is none.
+    /// When the current ejection ends, if there is one.
     pub fn until(&self) -> Option<Instant> {
         self.until
     }
 
-    /// Ends an ejection whose time is over; returns whether that was now.
+    /// Ends an expired ejection. Returns whether it did.
     pub fn readmit(&mut self, now: Instant) -> bool {
         let due = self.until.is_some_and(|until| now >= until);
         if due {
@@ -44,7 +45,7 @@ impl Ejection {
         due
     }
 
-    /// Ends an ejection before its time, because its cause is gone; returns whether there was one.
+    /// Ends an ejection early because its cause is gone. Returns whether there was one.
     pub fn cancel(&mut self, now: Instant) -> bool {
         let out = self.until.take().is_some();
         if let (true, Some((_, end))) = (out, &mut self.last) {
@@ -54,15 +55,15 @@ impl Ejection {
     }
 }
 
-/// Whether one more of `total` backends may be ejected when `ejected` are.
+/// Whether one more of `total` backends may be ejected while `ejected` already are.
 pub fn may_eject(plan: &OutlierPlan, ejected: usize, total: usize) -> bool {
     plan.failures > 0 && ejected < most_out(plan, total)
 }
 
-/// How many of `total` backends may be ejected, or have an open circuit, at once. The share is rounded
-/// down, so a lone backend never is unless 100 % may be.
+/// Maximum number of `total` backends that may be ejected or have an open circuit. It is rounded
+/// down, so a single backend is never excluded unless `max_ejected` is 100%.
 pub fn most_out(plan: &OutlierPlan, total: usize) -> usize {
-    // A share such as 0.2 is not exact in binary; a hair more keeps 20 % of 5 at 1.
+    // The epsilon compensates for binary rounding, so that 20% of 5 is 1.
     (total as f32 * plan.max_ejected.fraction() + 1e-3) as usize
 }
 
@@ -111,7 +112,7 @@ mod tests {
         assert!(ejection.cancel(then));
         assert_eq!(ejection.until(), None);
         assert!(!ejection.readmit(now + plan.eject_for));
-        // It stayed in for less than its last ejection was meant to last.
+        // It was back in service for less than its last ejection time.
         assert_eq!(ejection.eject(&plan, then + plan.eject_for / 2), plan.eject_for * 2);
     }
 

@@ -1,34 +1,34 @@
-//! The share of requests to one backend that failed lately.
+//! The recent error rate of one backend.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use super::breaker::BreakerPlan;
 
-/// Between two samples.
+/// The sampling interval.
 const SAMPLE: Duration = Duration::from_secs(1);
 
-/// Counts since the start of a process, sampled, so that the requests need not know the time.
+/// Derives an error rate from samples of cumulative counters, so that requests need no clock read.
 #[derive(Clone, Debug, Default)]
 pub struct ErrorRate {
     samples: VecDeque<(Instant, RequestTotals)>,
 }
 
-/// Requests that had a result.
+/// Counts of completed requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RequestTotals {
-    /// All of them.
+    /// All requests.
     pub requests: u64,
-    /// Those that failed.
+    /// Failed requests.
     pub failures: u64,
 }
 
 impl ErrorRate {
-    /// Requests count for so long.
+    /// The sliding window over which the rate is measured.
     pub const WINDOW: Duration = Duration::from_secs(10);
 
-    /// Takes a look at the `totals`; what was within the window, when the share of failures in it is
-    /// more than the plan allows.
+    /// Samples `totals`. Returns the counts within the window if the error rate reaches the plan's
+    /// threshold.
     pub fn check(
         &mut self,
         now: Instant,
@@ -37,7 +37,7 @@ impl ErrorRate {
     ) -> Option<RequestTotals> {
         let most = plan.error_rate?;
         let old = |(at, _): &(Instant, _)| now.saturating_duration_since(*at) > Self::WINDOW;
-        // One that is older than the window stays, as its beginning.
+        // Keep one sample older than the window as its baseline.
         while self.samples.get(1).is_some_and(old) {
             self.samples.pop_front();
         }
@@ -50,12 +50,12 @@ impl ErrorRate {
             failures: totals.failures.saturating_sub(before.failures),
         };
         let many = lately.requests >= u64::from(plan.min_requests.max(1));
-        // A share such as 0.2 is not exact in binary: a hair less keeps 2 of 10 at 20 %.
+        // The epsilon compensates for binary rounding, so that 2 of 10 reaches 20%.
         let least = lately.requests as f32 * most.fraction() - 1e-3;
         (many && lately.failures as f32 >= least).then_some(lately)
     }
 
-    /// Forgets all requests so far: the backend begins anew.
+    /// Discards all samples.
     pub fn reset(&mut self) {
         self.samples.clear();
     }
@@ -72,7 +72,7 @@ mod tests {
         ..BreakerPlan::default()
     };
 
-    /// So many requests and failures more in each second; the second in which it is too much.
+    /// Adds the given requests and failures each second. Returns the second in which it trips.
     fn trips(seconds: &[(u64, u64)]) -> Option<usize> {
         let (mut rate, mut totals, began) =
             (ErrorRate::default(), RequestTotals::default(), time::now());
@@ -97,7 +97,7 @@ mod tests {
         let good = [(1000, 0); 3];
         let quiet = [(0, 0); 12];
         assert_eq!(trips(&[&good[..], &quiet, &[(10, 10)]].concat()), Some(16));
-        // A failure every five seconds is never ten requests.
+        // One failure every 5 s never reaches `min_requests`.
         let rare = [(1, 1), (0, 0), (0, 0), (0, 0), (0, 0)].repeat(20);
         assert_eq!(trips(&rare), None);
     }

@@ -1,5 +1,5 @@
-//! Health: from results of checks and connects to a verdict, and from verdicts to the backends to
-//! use. Pure: takes `now`, knows no socket.
+//! Backend health: turns check and request results into verdicts, and verdicts into the set of
+//! usable backends. The logic is pure: it takes `now` and uses no sockets.
 //!
 //! ```text
 //!                     ┌────────────── HealthTracker ──────────────┐

@@ -1,27 +1,27 @@
-//! The peers' votes on a backend, and how they combine with this node's own verdict.
+//! Combines this node's verdict on a backend with its peers' votes.
 
 use super::check_sharing::CheckSharing;
 use super::verdicts::Verdict;
 use super::votes::{Vote, majority};
 use crate::base::BackendKey;
 
-/// The source of the peers' votes: only fresh ones of alive peers, and none without a cluster.
+/// Supplies the fresh votes of live peers.
 pub trait VoteSource: Send + Sync {
-    /// The votes on `backend`, this node's own verdict excluded.
+    /// The peers' votes on `backend`.
     fn votes(&self, backend: &BackendKey) -> Vec<Vote>;
 
-    /// How the checks are shared with the peers now.
+    /// How checks are currently distributed among the nodes.
     fn check_sharing(&self) -> CheckSharing {
         CheckSharing::alone()
     }
 
-    /// Whether there can never be a vote, so that it is enough to ask once.
+    /// Whether this node can never have peers, so that polling for votes is unnecessary.
     fn alone(&self) -> bool {
         false
     }
 }
 
-/// The source of a node without a cluster.
+/// The vote source of a standalone node.
 #[derive(Clone, Copy, Debug)]
 pub struct NoVotes;
 
@@ -35,27 +35,27 @@ impl VoteSource for NoVotes {
     }
 }
 
-/// Own verdict and peers' votes combined.
+/// The local verdict combined with the peers' votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CombinedVerdict {
-    /// To be used.
+    /// Usable.
     Good,
-    /// This node sees it up, most peers do not: half its weight, and check at once.
+    /// Up locally but down for most peers. The backend gets half its weight and an immediate check.
     Doubted,
-    /// Not to be used.
+    /// Not usable.
     Bad,
     /// No node has a result yet.
     Unknown,
 }
 
-/// Combines this node's own verdict with the peers' votes. Own *down* is final, for it is this node
-/// that would have to connect; votes can only raise a doubt, and decide where this node has no
-/// result of its own.
+/// Combines the local verdict with the peers' votes. A local *down* is final, because this node has
+/// to make the connection. Votes can cast doubt on a local *up*, and decide when there is no local
+/// result.
 pub fn join(own: Option<Verdict>, votes: &[Vote]) -> CombinedVerdict {
     let peers = majority(votes);
     match (own, peers) {
         (Some(Verdict::Down), _) => CombinedVerdict::Bad,
-        // One peer alone may be the one whose network is broken.
+        // A single peer may itself have a broken network.
         (Some(Verdict::Up), Some(Verdict::Down)) if votes.len() >= 2 => CombinedVerdict::Doubted,
         (Some(Verdict::Up), _) => CombinedVerdict::Good,
         (None, Some(Verdict::Down)) => CombinedVerdict::Bad,

@@ -1,55 +1,55 @@
-//! Health checks and ejection of a rule's backends, as planned by the configuration.
+//! The configuration of health checks and outlier ejection.
 
 use std::fmt;
 use std::time::Duration;
 
 use crate::base::Ratio;
 
-/// Active checks of a rule's backends.
+/// Active health checks for a rule's backends.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CheckPlan {
-    /// What is done to a backend; `None` switches checks off.
+    /// The type of check; `None` disables checks.
     pub kind: Option<CheckKind>,
-    /// From the start of one check to the next.
+    /// The time from the start of one check to the start of the next.
     pub interval: Duration,
-    /// What one check may take.
+    /// The timeout of one check.
     pub timeout: Duration,
-    /// Successes in a row that bring a backend up.
+    /// Consecutive successes that mark a backend up.
     pub rise: u32,
-    /// Failures in a row that take it down.
+    /// Consecutive failures that mark a backend down.
     pub fall: u32,
-    /// Port to check, when it is not the backend's own.
+    /// The port to check, if it differs from the backend's.
     pub port: Option<u16>,
 }
 
 /// How a backend is checked.
 #[derive(Clone, Debug, PartialEq)]
 pub enum CheckKind {
-    /// A connection is accepted.
+    /// The backend must accept a TCP connection.
     Tcp,
-    /// A GET is answered as expected.
+    /// A GET request must return the expected response.
     Http {
         /// Request path.
         path: String,
-        /// `Host` field; `None`: the name that TLS asks the backend for, else the backend's address.
+        /// The `Host` header. Defaults to the TLS server name, or else the backend's address.
         host: Option<String>,
-        /// Inclusive ranges of good status codes.
+        /// Inclusive ranges of healthy status codes.
         expect_status: Vec<(u16, u16)>,
         /// Text that the first 64 KiB of the body must contain.
         expect_body: Option<String>,
     },
-    /// A gRPC server says that it serves, by `grpc.health.v1.Health/Check`.
+    /// `grpc.health.v1.Health/Check` must return `SERVING`.
     Grpc {
-        /// The service that is asked for; empty: the server as a whole.
+        /// The service to query; empty for the whole server.
         service: String,
         /// As for [`CheckKind::Http`].
         host: Option<String>,
     },
-    /// Something is sent, and the answer holds what is expected.
+    /// The response to a fixed request must contain the expected bytes.
     Exchange {
-        /// What is sent; empty: the server begins.
+        /// The request; empty if the server speaks first.
         send: Vec<u8>,
-        /// What the first 64 KiB of the answer must contain; empty: anything.
+        /// Bytes that the first 64 KiB of the response must contain; empty matches anything.
         expect: Vec<u8>,
     },
     /// A login to MySQL or MariaDB succeeds.
@@ -57,33 +57,33 @@ pub enum CheckKind {
         /// A user without a password.
         user: String,
     },
-    /// PostgreSQL lets us in, or would let others in.
+    /// PostgreSQL must be accepting connections. The login itself may fail.
     Postgresql {
         /// User.
         user: String,
         /// Database.
         database: String,
     },
-    /// Redis answers a PING.
+    /// Redis must reply to PING.
     Redis {
-        /// Whose password it is; `None`: the default user's.
+        /// The ACL user; `None` for the default user.
         user: Option<String>,
-        /// Sent before the PING.
+        /// Sent with AUTH before the PING.
         password: Option<Password>,
     },
 }
 
-/// A password, which no log and no dump of a plan shows.
+/// A password that is redacted in `Debug` output.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Password(String);
 
 impl Password {
-    /// Of this text.
+    /// Wraps `text`.
     pub fn new(text: impl Into<String>) -> Self {
         Password(text.into())
     }
 
-    /// For the server that it is meant for.
+    /// The plaintext, only for sending to the server.
     pub(super) fn as_str(&self) -> &str {
         &self.0
     }
@@ -96,15 +96,15 @@ impl fmt::Debug for Password {
 }
 
 impl CheckPlan {
-    /// How long after one node's verdict every node that checks alike has come to the same: each
-    /// may be a whole fall or rise behind, and a verdict takes a moment to travel.
+    /// The time after one node's verdict by which all nodes with the same check agree. Each may lag
+    /// by a full rise or fall, plus the gossip delay.
     pub fn settling(&self) -> Duration {
         const TRAVEL: Duration = Duration::from_secs(2);
         let results = self.fall.max(self.rise).saturating_add(1);
         self.interval.saturating_mul(results) + self.timeout + TRAVEL
     }
 
-    /// How long a result counts when no other follows: three checks that did not come.
+    /// How long a result stays valid without a newer one: three missed checks.
     pub fn lasting(&self) -> Duration {
         self.interval.saturating_mul(3) + self.timeout
     }
@@ -123,14 +123,14 @@ impl Default for CheckPlan {
     }
 }
 
-/// Passive ejection after connect failures.
+/// Outlier ejection after consecutive failures.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct OutlierPlan {
-    /// Consecutive connect failures that eject; 0 switches ejection off.
+    /// Consecutive failures that eject a backend; 0 disables ejection.
     pub failures: u32,
-    /// First ejection; doubles per flap.
+    /// The first ejection time, which doubles with each repeat.
     pub eject_for: Duration,
-    /// At most this share of a rule's backends is ejected at once.
+    /// The maximum share of a rule's backends that can be ejected at the same time.
     pub max_ejected: Ratio,
 }
 

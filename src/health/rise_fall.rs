@@ -1,54 +1,54 @@
-//! Rise and fall: results in a row change a verdict.
+//! Rise and fall thresholds: consecutive check results change a verdict.
 
 use super::plan::CheckPlan;
 use super::verdicts::Verdict;
 
-/// A backend's verdict and the results in a row that speak for or against it.
+/// A backend's verdict and the consecutive results for or against it.
 #[derive(Clone, Debug, Default)]
 pub struct RiseFall {
     verdict: Option<Verdict>,
-    /// The verdict is the peers', and no own result has confirmed it yet.
+    /// The verdict came from peers, and no local result has confirmed it.
     adopted: bool,
-    /// Results in a row that contradict the verdict.
+    /// Consecutive results that contradict the verdict.
     against: u32,
-    /// Results in a row that agree with it, up to the last one.
+    /// Consecutive results that agree with it.
     run: u32,
-    /// There was a result.
+    /// At least one result was recorded.
     checked: bool,
-    /// The next result decides alone, whatever the verdict was.
+    /// The next result alone decides the verdict.
     restarted: bool,
 }
 
 impl RiseFall {
-    /// The verdict, own or adopted from peers; `None` before the first result or vote.
+    /// The verdict, local or adopted from peers; `None` before the first result or vote.
     pub fn verdict(&self) -> Option<Verdict> {
         self.verdict
     }
 
-    /// The verdict, as far as own results have confirmed it.
+    /// The verdict, if local results have confirmed it.
     pub fn own(&self) -> Option<Verdict> {
         self.verdict.filter(|_| !self.adopted)
     }
 
-    /// Results in a row that agree with the verdict, up to the last one.
+    /// The number of consecutive results that agree with the verdict.
     pub fn run(&self) -> u32 {
         self.run
     }
 
-    /// Whether there was a result at all.
+    /// Whether any result was recorded.
     pub fn checked(&self) -> bool {
         self.checked
     }
 
-    /// Lets the next result decide at once.
+    /// Lets the next result decide alone.
     pub fn reset(&mut self) {
         self.restarted = true;
         self.against = 0;
     }
 
-    /// Adopts the peers' verdict, as long as there is no own one; returns the verdict when that
-    /// changed it. A node that has checked before then needs as many results to change it as to
-    /// change any: taking a check over, it does not drop a backend for one lost packet.
+    /// Adopts the peers' verdict if there is no local one, and returns it if that is a change. A
+    /// node that has checked before still needs `rise` or `fall` results to overturn it, so that
+    /// one lost packet after a takeover does not mark the backend down.
     pub fn adopt(&mut self, peers: Verdict) -> Option<Verdict> {
         if self.own().is_some() || self.verdict == Some(peers) {
             return None;
@@ -59,14 +59,15 @@ impl RiseFall {
         self.verdict
     }
 
-    /// The own verdict has not been renewed in time: it holds only until peers have another.
+    /// Marks the local verdict as stale. It applies only until peers report a different one.
     pub fn expire(&mut self) {
         (self.against, self.run) = (0, 0);
         self.adopted = self.verdict.is_some();
     }
 
-    /// Records one result; returns the new verdict when it changed. The first result counts at
-    /// once: waiting for `rise` of them would keep a fresh node closed for as many intervals.
+    /// Records one result and returns the new verdict if it changed. The first result decides
+    /// alone, because waiting for `rise` results would keep a new node out of service for several
+    /// intervals.
     pub fn record(&mut self, good: bool, plan: &CheckPlan) -> Option<Verdict> {
         let seen = if good { Verdict::Up } else { Verdict::Down };
         let restarted = std::mem::take(&mut self.restarted);

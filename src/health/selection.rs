@@ -1,22 +1,22 @@
-//! The selection of the backends to use: the healthy, or backups, or in a panic all.
+//! Decides which backends are used: healthy primaries, backups, or all of them in panic mode.
 
 use crate::base::Ratio;
 
 /// What decides whether a backend is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Eligibility {
-    /// Configured weight; 0 takes nothing.
+    /// The configured weight; 0 receives no traffic.
     pub weight: u32,
-    /// Used only when no other can be.
+    /// Used only if no primary backend is usable.
     pub backup: bool,
     /// Its health.
     pub condition: Condition,
 }
 
-/// The health of a backend, as far as it decides about its use.
+/// A backend's health for the purpose of selection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
-    /// Takes connections, at so many percent of its weight (slow start, doubt).
+    /// Usable at a percentage of its weight, which slow start and peer doubt reduce.
     Usable {
         /// 1 to 100.
         percent: u32,
@@ -27,20 +27,22 @@ pub enum Condition {
     Out,
 }
 
-/// The backends to use, by index, with the weights to balance by.
+/// The indexes and effective weights of the backends to use.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Selection {
     /// Tried first.
     pub first: Vec<(usize, u32)>,
-    /// Tried when all of the first have failed.
+    /// Tried after all of `first` have failed.
     pub then: Vec<(usize, u32)>,
     /// Too few are healthy, so all are used.
     pub panic: bool,
 }
 
-/// Selects the backends to use. `threshold`: below this healthy share of the primaries all of them
-/// are used, for then it is likelier that the checks are wrong, or that the healthy few would be
-/// overloaded; 0 switches it off. Backups are used when no primary can be, before any panic.
+/// Selects the backends to use.
+///
+/// If the healthy share of the primaries is below `threshold`, all primaries are used (panic mode),
+/// because either the checks are wrong or the healthy few would be overloaded. 0 disables this. If
+/// no primary is usable, healthy backups take precedence over panic mode.
 pub fn select(backends: &[Eligibility], threshold: Ratio) -> Selection {
     let usable = |backup| tier(backends, backup, |c| matches!(c, Condition::Usable { .. }));
     let unknown = |backup| tier(backends, backup, |c| c == Condition::Unknown);
@@ -57,7 +59,7 @@ pub fn select(backends: &[Eligibility], threshold: Ratio) -> Selection {
     if !backups.is_empty() {
         return Selection { first: backups, ..Selection::default() };
     }
-    // Not known to be bad is better than nothing, and no reason for a panic.
+    // Unchecked backends are better than none, and do not trigger panic mode.
     let (first, then) = (unknown(false), unknown(true));
     if !first.is_empty() || !then.is_empty() {
         return in_order(first, then, false);
@@ -68,7 +70,7 @@ pub fn select(backends: &[Eligibility], threshold: Ratio) -> Selection {
     Selection::default()
 }
 
-/// A selection whose first tier is not empty while the second is not.
+/// Builds a selection, promoting the second tier if the first is empty.
 fn in_order(first: Vec<(usize, u32)>, then: Vec<(usize, u32)>, panic: bool) -> Selection {
     let panic = panic && !(first.is_empty() && then.is_empty());
     match first.is_empty() {
@@ -88,7 +90,7 @@ fn tier(
             Condition::Usable { percent } => percent,
             Condition::Unknown | Condition::Out => 100,
         };
-        // In hundredths, so that a tenth of weight 1 is not nothing.
+        // In hundredths, so that 10% of weight 1 does not round to zero.
         s.weight.saturating_mul(percent)
     };
     let numbered = backends.iter().enumerate();

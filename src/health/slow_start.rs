@@ -1,31 +1,31 @@
-//! Slow start: a backend that came up gets its weight step by step.
+//! Slow start: a recovered or new backend ramps up to its full weight in steps.
 
 use std::time::{Duration, Instant};
 
-/// Steps from nothing to the full weight; each rebuilds the balancer once.
+/// The number of steps to full weight. Each step rebuilds the selector.
 const STEPS: u32 = 10;
 
-/// Where a backend is on its way to its full weight.
+/// A backend's progress through slow start.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SlowStart {
     since: Option<Instant>,
 }
 
 impl SlowStart {
-    /// The way begins.
+    /// Starts the ramp.
     pub fn begin(&mut self, now: Instant) {
         self.since = Some(now);
     }
 
-    /// Percent of its weight that a backend gets now: 10, 20, … 100.
+    /// The current percentage of the backend's weight: 10, 20, … 100.
     pub fn percent(&self, length: Duration, now: Instant) -> u32 {
         self.step(length, now) * 100 / STEPS
     }
 
-    /// When the percentage grows next; `None` at the full weight.
+    /// When the percentage next increases; `None` at full weight.
     pub fn next_step(&self, length: Duration, now: Instant) -> Option<Instant> {
         let step = self.step(length, now);
-        // The least duration that `step` below counts as the next one.
+        // The shortest elapsed time that `step` counts as the next step.
         let after = || (length * step).div_ceil(STEPS);
         (step < STEPS).then(|| self.since.map(|since| since + after()))?
     }
@@ -83,7 +83,7 @@ mod tests {
         let (length, now) = (Duration::from_millis(1), Instant::now());
         let mut start = SlowStart::default();
         start.begin(now);
-        // As many steps of 100 µs as 32 bits can count, and one more: five days.
+        // Five days: just more 100 µs steps than fit in 32 bits.
         let later = now + Duration::from_micros(100) * u32::MAX + Duration::from_micros(150);
         assert_eq!(start.percent(length, later), 100);
     }

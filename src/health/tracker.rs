@@ -1,5 +1,5 @@
-//! The health of one backend at one node, by its own checks and its peers', and whether this node
-//! is to check it.
+//! Tracks one backend's health from local checks and peer votes, and decides whether this node has
+//! to check it.
 
 use std::time::{Duration, Instant};
 
@@ -10,23 +10,23 @@ use super::rise_fall::RiseFall;
 use super::verdicts::{CheckResult, Verdict};
 use super::votes::{Vote, majority};
 
-/// How long nodes of a higher rank have to take a check over. They check at once, and their votes
-/// reach all nodes within half a second.
+/// How long higher-ranked nodes get to take over a check. They check immediately, and their votes
+/// reach all nodes within 500 ms.
 const GRACE: Duration = Duration::from_secs(2);
 
 /// The health of one backend at one node.
 #[derive(Clone, Debug, Default)]
 pub struct HealthTracker {
     rise_fall: RiseFall,
-    /// When the own verdict lapses, unless there is another result.
+    /// When the local verdict expires without a newer result.
     until: Option<Instant>,
     latency: Option<Duration>,
     votes: Vec<Vote>,
-    /// After a failed connect this node checks the backend itself until then, whatever its duty.
+    /// After a failed connect, this node checks the backend until this time regardless of its duty.
     own_checks_until: Option<Instant>,
-    /// Others check it.
+    /// Other nodes check the backend.
     delegated: bool,
-    /// Since when too few of them do.
+    /// Since when too few nodes have been checking it.
     too_few_since: Option<Instant>,
 }
 
@@ -35,7 +35,7 @@ pub struct HealthTracker {
 pub struct Transition {
     /// The new verdict.
     pub verdict: Verdict,
-    /// Nothing was known before.
+    /// There was no verdict before.
     pub first: bool,
 }
 
@@ -44,19 +44,19 @@ pub struct Transition {
 pub struct CheckEffect {
     /// The verdict changed.
     pub transition: Option<Transition>,
-    /// For [`LocalVerdicts`](super::LocalVerdicts); `None` as long as the verdict is only adopted
-    /// from peers.
+    /// The entry for [`LocalVerdicts`](super::LocalVerdicts); `None` while the verdict is only
+    /// adopted from peers.
     pub result: Option<CheckResult>,
 }
 
 /// The effect of the peers' votes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct VoteEffect {
-    /// The verdict changed to that of their majority.
+    /// The verdict changed to that of the peers' majority.
     pub transition: Option<Transition>,
-    /// To be checked at once.
+    /// The backend must be checked immediately.
     pub check_now: bool,
-    /// Most peers see down what this node sees up, and that is new.
+    /// Most peers have just started to report as down a backend that is up locally.
     pub doubted: bool,
 }
 
@@ -69,7 +69,7 @@ impl HealthTracker {
         plan: &CheckPlan,
         now: Instant,
     ) -> CheckEffect {
-        // A failure that most peers have seen as well need not repeat itself.
+        // One failure is enough if most peers already report the backend down.
         if !good && self.votes.len() >= 2 && majority(&self.votes) == Some(Verdict::Down) {
             self.rise_fall.reset();
         }
@@ -90,8 +90,8 @@ impl HealthTracker {
         CheckEffect { transition: turned, result }
     }
 
-    /// Applies the peers' `votes` on `backend` (its [`crate::base::BackendKey::id`]), where the
-    /// checks are shared by `sharing`. To be called again and again, as results lapse with time.
+    /// Applies the peers' `votes` on `backend` (its [`crate::base::BackendKey::id`]) and updates
+    /// this node's check duty under `sharing`. Call it periodically, because results expire.
     pub fn apply_votes(
         &mut self,
         backend: u64,
@@ -108,8 +108,8 @@ impl HealthTracker {
         let first = self.rise_fall.verdict().is_none();
         let (own, peers) = (self.rise_fall.own(), majority(&self.votes));
         let turned = peers.and_then(|peers| self.rise_fall.adopt(peers));
-        // A node that disagrees with the majority goes on checking: its own *down* is final, and
-        // its own *up* may be the better one.
+        // A node that disagrees with the majority keeps checking: its *down* is final, and its *up*
+        // may be correct.
         let disagrees = own.is_some() && peers.is_some() && own != peers;
         let by_itself = self.own_checks_until.is_some_and(|until| until > now);
         let due = self.on_duty(backend, sharing, now) || disagrees || by_itself;
@@ -129,12 +129,12 @@ impl HealthTracker {
             self.too_few_since = None;
             return duty == CheckDuty::On;
         }
-        // A node that checks goes on until enough others do.
+        // A node that is checking continues until enough others do.
         !self.delegated || now >= *self.too_few_since.get_or_insert(now) + GRACE
     }
 
-    /// A connect failed: a node that leaves the checks to others now checks by itself, for as long
-    /// as a result counts. Returns whether to check at once.
+    /// Handles a failed connect. If checks were delegated, this node now runs them for as long as a
+    /// result stays valid. Returns whether to check immediately.
     pub fn connect_failed(&mut self, plan: &CheckPlan, now: Instant) -> bool {
         if !self.delegated {
             return false;
@@ -144,32 +144,32 @@ impl HealthTracker {
         true
     }
 
-    /// The checks have changed: the next result decides.
+    /// Lets the next result decide alone, after the check's settings have changed.
     pub fn reset(&mut self) {
         self.rise_fall.reset();
     }
 
-    /// The verdict from own results and votes together.
+    /// The verdict from local results and peer votes together.
     pub fn combined(&self) -> CombinedVerdict {
         match (join(self.rise_fall.own(), &self.votes), self.rise_fall.verdict()) {
-            // Votes that are tied, or gone: the last verdict holds until a check says more.
+            // With tied or missing votes, the last verdict applies until a check changes it.
             (CombinedVerdict::Unknown, Some(Verdict::Up)) => CombinedVerdict::Good,
             (CombinedVerdict::Unknown, Some(Verdict::Down)) => CombinedVerdict::Bad,
             (verdict, _) => verdict,
         }
     }
 
-    /// The verdict by own results.
+    /// The verdict from local results.
     pub fn own(&self) -> Option<Verdict> {
         self.rise_fall.own()
     }
 
-    /// There was a result.
+    /// Whether this node has completed at least one check.
     pub fn checked_once(&self) -> bool {
         self.rise_fall.checked()
     }
 
-    /// Others check it.
+    /// Whether other nodes check the backend instead of this one.
     pub fn delegated(&self) -> bool {
         self.delegated
     }
@@ -198,7 +198,7 @@ mod tests {
         (0..).zip(verdicts).map(cast).collect()
     }
 
-    /// Sharing among 40 nodes in which all that vote are of a higher rank than this one.
+    /// A cluster of 40 nodes in which all voters outrank this node.
     fn last() -> CheckSharing {
         let votes = votes(time::now(), &[Up; 3]);
         let mut ids = (100..).map(NodeId);
@@ -211,7 +211,7 @@ mod tests {
         sharing(own)
     }
 
-    /// Passes the time in which others may take a check over.
+    /// Skips the time that other nodes get to take over a check.
     fn wait(now: Instant) -> Instant {
         now + GRACE
     }
@@ -318,7 +318,7 @@ mod tests {
             record(&mut tracker, false, now + SECOND);
         }
         assert_eq!(tracker.combined(), CombinedVerdict::Bad, "own down is final");
-        // Long after: it goes on as long as its verdict differs from the others'.
+        // Much later, it still checks because its verdict differs from the peers'.
         let later = now + plan.lasting() / 2 * 3;
         record(&mut tracker, false, later);
         tracker.apply_votes(7, all_up(), &last(), later);

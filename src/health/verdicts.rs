@@ -1,4 +1,4 @@
-//! Verdicts on backends, and the table of this node's own ones.
+//! Health verdicts, and the table of this node's verdicts.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -11,14 +11,14 @@ use crate::base::{BackendKey, RuleName};
 /// A node's verdict on a backend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Verdict {
-    /// Answers.
+    /// Healthy.
     Up,
-    /// Does not.
+    /// Unhealthy.
     Down,
 }
 
 impl Verdict {
-    /// As shown to people.
+    /// The name in logs and in the admin API.
     pub fn label(self) -> &'static str {
         match self {
             Verdict::Up => "up",
@@ -27,19 +27,19 @@ impl Verdict {
     }
 }
 
-/// What one node found of one backend: a register of a single writer, the node.
+/// One node's health report on one backend. Only that node writes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HealthReport {
     /// The verdict.
     pub verdict: Verdict,
-    /// When it became that.
+    /// When the verdict last changed.
     pub since: Instant,
-    /// Results in a row that said so, up to the last one.
+    /// Consecutive results that agree with the verdict.
     pub streak: u32,
-    /// What a good check takes, smoothed; `None` before the first.
+    /// The smoothed duration of successful checks; `None` before the first.
     pub latency: Option<Duration>,
-    /// Grows by one with every change of the verdict; never falls, even when the backend is
-    /// forgotten and comes back.
+    /// Incremented with every change of the verdict. It never decreases, even if the backend is
+    /// removed and added again.
     pub seq: u64,
 }
 
@@ -53,16 +53,15 @@ impl HealthReport {
 /// The state of a node's checks after its latest result.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct CheckResult {
-    /// The verdict, old or new.
+    /// The current verdict.
     pub verdict: Verdict,
-    /// Results in a row that say so.
+    /// Consecutive results that agree with it.
     pub streak: u32,
-    /// What a good check takes.
+    /// The smoothed duration of successful checks.
     pub latency: Option<Duration>,
-    /// By then, peers that check alike have come to the same verdict: one that still disagrees sees
-    /// something else.
+    /// The time by which peers with the same check should agree. A later disagreement is real.
     pub settled: Instant,
-    /// When the verdict lapses, unless there is another result.
+    /// When the verdict expires without a newer result.
     pub until: Instant,
 }
 
@@ -71,27 +70,28 @@ pub struct CheckResult {
 pub struct OwnVerdict {
     /// As reported to peers.
     pub report: HealthReport,
-    /// See [`CheckResult::settled`]; of the result that brought the verdict.
+    /// [`CheckResult::settled`] of the result that changed the verdict.
     pub settled: Instant,
-    /// See [`CheckResult::until`]; of the last result.
+    /// [`CheckResult::until`] of the latest result.
     pub until: Instant,
 }
 
-/// Own verdicts by backend: written by the checker, read for the reports to peers.
+/// This node's verdicts by backend. Health checks write them, and the cluster reports them to
+/// peers.
 #[derive(Debug, Default)]
 pub struct LocalVerdicts(RwLock<Table>);
 
 #[derive(Debug, Default)]
 struct Table {
-    /// Every backend that is checked by any node; `None`: not by this one so far.
+    /// Every health-checked backend; `None` if this node has no result for it.
     all: BTreeMap<BackendKey, Option<OwnVerdict>>,
-    /// Highest `seq` of a forgotten backend: one that comes back begins above it, for peers drop
-    /// what is not newer than what they have.
+    /// The highest `seq` of any removed backend. A backend that returns starts above it, because
+    /// peers ignore reports that are not newer than what they have.
     forgotten_seq: u64,
 }
 
 impl LocalVerdicts {
-    /// Adds a backend that is used and checked, by this node or by its peers.
+    /// Registers a backend that this node or its peers check.
     pub fn enroll(&self, backend: &BackendKey) {
         self.0.write().all.entry(backend.clone()).or_default();
     }
@@ -123,8 +123,8 @@ impl LocalVerdicts {
         }
     }
 
-    /// The backend has changed since this node last checked it, so its next result is no longer the
-    /// same verdict, even when it says the same.
+    /// Discards the local verdict because the backend has changed since the last local check. The
+    /// next result starts a new verdict, even if it has the same value.
     pub fn outdate(&self, backend: &BackendKey) {
         let mut table = self.0.write();
         if let Some(own) = table.all.get_mut(backend).and_then(Option::take) {
@@ -132,12 +132,12 @@ impl LocalVerdicts {
         }
     }
 
-    /// How many backends are used and checked, by any node.
+    /// The number of registered backends.
     pub fn used(&self) -> usize {
         self.0.read().all.len()
     }
 
-    /// Own verdicts that still count, in order of backend.
+    /// The unexpired local verdicts, sorted by backend.
     pub fn fresh(&self, now: Instant) -> Vec<(BackendKey, OwnVerdict)> {
         let table = self.0.read();
         let known = table.all.iter().filter_map(|(key, own)| Some((key, (*own)?)));
@@ -159,7 +159,6 @@ mod tests {
         BackendKey { rule: "web".into(), address: SocketAddr::from(([127, 0, 0, 1], port)) }
     }
 
-    /// A time of the test's own.
     fn now() -> Instant {
         crate::base::time::now()
     }

@@ -1,4 +1,4 @@
-//! Votes: what the peers report of a backend, and their majority.
+//! The peers' health reports on a backend, and their majority.
 
 use super::verdicts::{HealthReport, Verdict};
 use crate::base::{NodeId, NodeName};
@@ -8,13 +8,13 @@ use crate::base::{NodeId, NodeName};
 pub struct Vote {
     /// The name of the node that checked.
     pub observer: NodeName,
-    /// The id of the same node.
+    /// The ID of that node.
     pub node: NodeId,
-    /// What it found.
+    /// Its report.
     pub report: HealthReport,
 }
 
-/// The verdict of most votes; `None` when there are as many for *up* as for *down*.
+/// The majority verdict, or `None` on a tie.
 pub fn majority(votes: &[Vote]) -> Option<Verdict> {
     let down = votes.iter().filter(|vote| vote.report.verdict == Verdict::Down).count();
     match down.cmp(&(votes.len() - down)) {

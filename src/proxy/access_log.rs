@@ -1,12 +1,12 @@
-//! The access log: one line per session, or per request of HTTP, written by one thread for all workers.
+//! The access log: one line per TCP session or HTTP request, written by one thread for all workers.
 //!
 //! ```text
 //!   workers ── push ──▶ queue (bounded) ── every few ms ──▶ writer thread ──▶ file or stdout
 //!                         │ full: dropped and counted
 //! ```
 //!
-//! A worker hands over values, not text, and never waits for a disk: what it costs is a short lock,
-//! and a wake-up at most once per batch.
+//! Workers queue unformatted records and never wait for the disk. The cost is a short lock, and at
+//! most one wakeup per batch.
 
 use std::convert::Infallible;
 use std::fs::File;
@@ -29,16 +29,15 @@ mod record;
 
 pub(crate) use record::{Record, RequestDetails, TlsDetails};
 
-/// Lines that may wait for the writer.
+/// Maximum number of queued lines.
 const MAX_QUEUED: usize = 16 * 1024;
-/// The writer gathers for this long before it writes.
+/// How long the writer collects records before it writes them.
 const BATCH_DELAY: Duration = Duration::from_millis(5);
-/// What the writer gets to write the rest when the log is closed. A pipe that nobody reads must not
-/// hold up a stop or a reload.
+/// How long closing waits for the writer to flush. A pipe without a reader must not block a
+/// shutdown or a reload.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// An open access log. Dropping the last reference waits until everything queued is written, or a
-/// second.
+/// An open access log. Dropping the last reference waits up to 1 s for queued lines to be written.
 #[derive(Debug)]
 pub struct AccessLog {
     plan: AccessLogPlan,
@@ -46,11 +45,10 @@ pub struct AccessLog {
     writer: Mutex<Option<Writer>>,
 }
 
-/// The writing thread.
 #[derive(Debug)]
 struct Writer {
     thread: JoinHandle<()>,
-    /// Disconnected when the thread has ended, however it did.
+    /// Disconnects when the thread ends, even by a panic.
     ended: mpsc::Receiver<Infallible>,
 }
 
@@ -58,7 +56,7 @@ struct Writer {
 #[derive(Debug, Default)]
 struct LogQueue {
     pending: Mutex<LogBatch>,
-    /// Notified when `pending` is no longer empty, to reopen and to close.
+    /// Notified on the first pending record, on reopen and on close.
     wakeup: Condvar,
     dropped: AtomicU64,
 }
@@ -74,7 +72,7 @@ impl AccessLog {
     /// Opens the output of `plan` and starts the writer.
     ///
     /// # Errors
-    /// The file cannot be opened for appending, or no thread can be had.
+    /// The file cannot be opened for appending, or the thread cannot be spawned.
     pub fn open(plan: &AccessLogPlan) -> io::Result<Arc<AccessLog>> {
         let output = open(&plan.output)?;
         let queue = Arc::new(LogQueue::default());
@@ -82,19 +80,18 @@ impl AccessLog {
         Ok(Arc::new(AccessLog { plan: plan.clone(), queue, writer }))
     }
 
-    /// What it was opened for.
+    /// The settings that it was opened with.
     pub fn plan(&self) -> &AccessLogPlan {
         &self.plan
     }
 
-    /// Opens the file anew before the next line, as log rotation needs it.
+    /// Reopens the file before the next line, for log rotation.
     pub fn reopen(&self) {
         self.queue.pending.lock().reopen = true;
         self.queue.wakeup.notify_one();
     }
 
-    /// Lines that were dropped since start, because the writer could not keep up or could not
-    /// write.
+    /// The number of lines dropped since startup because the writer fell behind or failed.
     pub fn dropped(&self) -> u64 {
         self.queue.dropped.load(Relaxed)
     }
@@ -125,7 +122,7 @@ impl Drop for AccessLog {
             tracing::error!("access log output is blocked; the last lines are lost");
             return;
         }
-        // A panic of the writer is on stderr already.
+        // If the writer panicked, the message is already on stderr.
         let _ = writer.thread.join();
     }
 }
@@ -178,7 +175,8 @@ fn write(queue: &LogQueue, plan: &AccessLogPlan, mut output: File) {
 }
 
 impl LogQueue {
-    /// Waits for something to do and fills `batch`; whether to reopen first, and to end after.
+    /// Waits for work and fills `batch`. Returns whether to reopen first and whether to exit
+    /// afterwards.
     fn next(&self, batch: &mut Vec<Record>) -> (bool, bool) {
         let mut pending = self.pending.lock();
         while pending.records.is_empty() && !pending.closing && !pending.reopen {

@@ -1,5 +1,5 @@
-//! The balancer as a library: what a rule does with a connection, for programs that accept theirs
-//! themselves and know their clients' identities.
+//! The load balancer as a library, for programs that accept connections and identify clients
+//! themselves.
 //!
 //! ```text
 //!   stream, client id, allowed backends
@@ -32,16 +32,15 @@ use super::outcome::Outcome;
 use super::refusal::Refusal;
 use super::tcp::ended_silently;
 
-/// Spreads connections over backends, for use from Rust: without configuration, listener or
-/// cluster.
+/// Distributes connections over backends, without a configuration file, listener or cluster.
 ///
-/// It checks its backends, limits clients by the id that the caller knows them by, chooses among
-/// the backends that a client may use, connects with retries, and relays. What it does is what a
-/// rule of a node does, by the same code.
+/// It health-checks its backends, rate-limits clients by a caller-supplied ID, selects among the
+/// backends that a client may use, connects with retries, and relays. A node's TCP rules use the
+/// same code.
 ///
-/// Awaited on any tokio runtime with I/O and time, the multi-threaded one included;
-/// [`net::relay()`] says why that is sound. Checks and name resolution are tasks of the runtime on
-/// which the balancer was started, and end when it is dropped.
+/// Its futures run on any Tokio runtime with I/O and timers, including the multi-threaded one;
+/// [`net::relay()`] explains why that is sound. Health checks and DNS lookups run on the runtime on
+/// which the balancer was started, and stop when it is dropped.
 ///
 /// ```
 /// use std::sync::Arc;
@@ -91,21 +90,21 @@ pub struct Balancer {
     limiter: Option<Arc<Limiter>>,
     pacers: Option<Arc<ClientPacers>>,
     idle_timeout: Duration,
-    /// Refused clients whose connections linger.
+    /// The number of rejected connections in lingering close.
     lingering: AtomicU32,
 }
 
-/// A connection that was served to its end.
+/// The summary of a finished connection.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Served {
     /// The backend that served it.
     pub backend: SocketAddr,
-    /// Backends tried, that one included.
+    /// Number of backends tried, including that one.
     pub attempts: u32,
-    /// Spent waiting for a full backend.
+    /// Time spent in the backend queue.
     pub queued: Duration,
-    /// Spent connecting, failed attempts included.
+    /// Time spent connecting, including failed attempts.
     pub connect: Duration,
     /// Bytes that reached the backend.
     pub bytes_up: u64,
@@ -116,11 +115,11 @@ pub struct Served {
 }
 
 impl Balancer {
-    /// A balancer over `backends` (addresses, [`Endpoint`]s or [`BackendPlan`]s), otherwise as
-    /// [`Balancer::builder`] begins: least connections, TCP checks, no limits.
+    /// Starts a balancer over `backends` (addresses, [`Endpoint`]s or [`BackendPlan`]s) with the
+    /// defaults of [`Balancer::builder`]: least connections, TCP checks and no limits.
     ///
     /// # Errors
-    /// [`StartError`]: no backend, or one twice; no runtime.
+    /// [`StartError`]: the list is empty or has a duplicate, or there is no runtime.
     pub fn new<B>(backends: impl IntoIterator<Item = B>) -> Result<Balancer, StartError>
     where
         B: Into<BackendPlan>,
@@ -128,25 +127,24 @@ impl Balancer {
         Balancer::builder().backends(backends).start()
     }
 
-    /// A balancer to be described before it is started.
+    /// Returns a builder with the default settings.
     pub fn builder() -> BalancerBuilder {
         BalancerBuilder::default()
     }
 
-    /// Serves `client` to its end by one of the backends in `allowed`: as they were given to the
-    /// balancer, or the addresses of names. Others are as good as not there; for a client that may
-    /// use none, pass an empty slice. The limits are those of `client_id`.
+    /// Relays `client` to one of the `allowed` backends until the connection ends. `allowed`
+    /// contains backends as they were given to the balancer, or addresses that their names resolve
+    /// to. An empty slice allows none. Limits are counted per `client_id`.
     ///
-    /// `client` is a [`TcpStream`](tokio::net::TcpStream), or a [`MaybeTlsStream`] with TLS on it,
-    /// as [`Terminator::accept`](net::tls::Terminator::accept) makes it. Half-closed connections
-    /// stay so until the other half ends. TCP_NODELAY is set; keepalive is the caller's to set.
+    /// `client` is a [`TcpStream`](tokio::net::TcpStream), or a [`MaybeTlsStream`] with a session
+    /// from [`Terminator::accept`](net::tls::Terminator::accept). Half-closes are preserved.
+    /// `TCP_NODELAY` is set, and keepalive is left to the caller.
     ///
-    /// Dropping the future cuts the connection, by a reset on both sides, and gives back its place
-    /// at the backend.
+    /// Dropping the future resets both connections and releases the backend slot.
     ///
     /// # Errors
-    /// [`BalanceError`]: nothing was relayed. The client reads an end of file; closing its
-    /// connection in order may take half a second.
+    /// [`BalanceError`]: nothing was relayed. The client reads an end of file, and the graceful
+    /// close can take up to 500 ms.
     pub fn balance<'a, C, A>(
         &'a self,
         client: C,
@@ -161,10 +159,10 @@ impl Balancer {
         self.serve(client.into(), client_id, Some(allowed))
     }
 
-    /// As [`Balancer::balance`], by any backend.
+    /// Like [`Balancer::balance`], with all backends allowed.
     ///
     /// # Errors
-    /// As there.
+    /// See [`Balancer::balance`].
     pub fn balance_to_any<'a, C>(
         &'a self,
         client: C,
@@ -176,13 +174,13 @@ impl Balancer {
         self.serve(client.into(), client_id, None)
     }
 
-    /// Waits until every backend was checked once, or has had its time to answer. Until then all
-    /// are used.
+    /// Waits until every backend's first health check has finished or timed out. Until then, all
+    /// backends are used.
     pub async fn first_checks(&self) {
         self.pool.first_checks().await;
     }
 
-    /// The state of each backend now, in the order in which they were given.
+    /// The current state of each backend, in the order in which they were given.
     pub fn backends(&self) -> Vec<BackendStatus> {
         self.pool.snapshot().backends
     }
@@ -198,7 +196,7 @@ impl Balancer {
             Err(error) => return Err(BalanceError::ClientGone(error)),
         };
         let waiting = Waiting { client: Some(client.watch()), entry: None };
-        // Boxed: ends long before the relay does, whose memory it would else take.
+        // Boxed, so that the long-lived relay does not keep the dial's memory.
         let dialed = Box::pin(self.dial(address, client_id, allowed, waiting)).await;
         match dialed {
             Ok(dialed) => Ok(self.relay(client, client_id, dialed).await),
@@ -246,7 +244,7 @@ impl Balancer {
         let Dialed { stream, session, lease, attempts, queued, connect } = dialed;
         let mut upstream = MaybeTlsStream::over(stream, session);
         let tcp = &self.pool.plan().tcp;
-        // An error means that the socket is closed already.
+        // This fails only if the socket is already closed.
         let _ = tcp.apply_nodelay(&SockRef::from(client.socket()));
         let pacer = self.pacers.as_ref().map(|pacers| pacers.for_identity(client_id, time::now()));
         let upload = pacer.as_ref().and_then(|pacer| pacer.upload()).map(Arc::as_ref);
@@ -268,7 +266,7 @@ impl Balancer {
         }
         let backend = lease.address().0;
         let [bytes_up, bytes_down] = [&moved.up, &moved.down].map(|count| count.load(Relaxed));
-        // Boxed: rare, and a connection has no room for it.
+        // Boxed, so that this rare step does not enlarge every connection's future.
         let end = Box::pin(net::close_both(end, (client, ()), (upstream, lease))).await;
         Served {
             backend,
@@ -282,7 +280,7 @@ impl Balancer {
     }
 }
 
-/// The bytes that one relay has moved.
+/// The bytes that one relay has transferred.
 struct ByteCounts<'a> {
     up: AtomicU64,
     down: AtomicU64,

@@ -1,4 +1,4 @@
-//! A connection from accept to end:
+//! The lifecycle of a connection:
 //!
 //! ```text
 //! Accepted → admit_peer() → Peer → resolve_client() → Client → admit_client() → Admitted
@@ -18,10 +18,10 @@ use super::session_record::SessionRecord;
 
 mod requests;
 
-/// Serves one connection from accept to end and logs it.
+/// Serves one connection from accept to close, and logs it.
 ///
-/// Not an `async fn`, here and in `Connected::relay`: that would keep its arguments twice as long
-/// as the connection lives.
+/// Like `Connected::relay`, this is not an `async fn`, which would store its arguments twice for
+/// the life of the connection.
 #[expect(clippy::manual_async_fn, reason = "memory per connection")]
 pub(super) fn serve(accepted: Accepted, mut record: SessionRecord) -> impl Future<Output = ()> {
     async move {
@@ -47,7 +47,7 @@ async fn run(accepted: Accepted, record: &mut SessionRecord) -> Result<Outcome, 
     let admitted = client.admit_client(record).await?;
     let authenticated = admitted.authenticate(record).await?;
     if record.rule.http.is_some() {
-        // Boxed: it takes more memory than a relay, which most connections are.
+        // Boxed, because the HTTP future is larger than the relay that TCP connections need.
         return Box::pin(authenticated.into_http(record).serve(record)).await;
     }
     let connected = authenticated.dial(record).await?;
@@ -70,8 +70,8 @@ mod tests {
         size_of::<F>()
     }
 
-    /// Memory per connection has a bound. The allocator makes 896 bytes of this, the task that holds it
-    /// takes 128, and each of the two sockets 256.
+    /// Bounds the memory per connection. The allocator rounds this size up to 896 bytes, the task
+    /// adds 128, and each of the two sockets 256.
     #[test]
     fn a_connection_at_rest_is_small() {
         let size = future_size(serve);

@@ -1,4 +1,4 @@
-//! A live connection as it tells of itself when it is asked.
+//! The state that an open connection reports when it is queried.
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,62 +6,62 @@ use std::time::Duration;
 
 use crate::base::{BackendAddr, ClientAddr, ListenAddr, RuleName, stable_hash};
 
-/// One live connection of a client.
+/// One open client connection.
 #[derive(Clone, Debug)]
 pub struct LiveConnection {
-    /// Its own, as long as it lives.
+    /// Unique for the life of the connection.
     pub id: ConnectionId,
-    /// The rule that it goes by.
+    /// The rule that serves it.
     pub rule: RuleName,
-    /// Where it was accepted.
+    /// The address on which it was accepted.
     pub listener: ListenAddr,
-    /// The client; behind a trusted PROXY header the one that it names.
+    /// The client's address, taken from the PROXY header if there is a trusted one.
     pub client: ClientAddr,
-    /// Where it, or a request on it, is connected to, each once.
+    /// The distinct backends that the connection or its requests are connected to.
     pub backends: Vec<BackendAddr>,
-    /// What it carries.
+    /// The client's protocol.
     pub protocol: Protocol,
-    /// What it is doing.
+    /// Its current activity.
     pub activity: Activity,
-    /// Since it was accepted.
+    /// Time since it was accepted.
     pub age: Duration,
-    /// Since a byte or a request last moved on it, where that is known.
+    /// Time since it last transferred data or a request, if known.
     pub idle: Option<Duration>,
-    /// Requests under way; `None`: it has not begun to take any.
+    /// Requests in flight; `None` unless it is serving HTTP.
     pub requests: Option<usize>,
-    /// Bytes that reached backends; of requests their bodies.
+    /// Bytes delivered to backends. For HTTP, only bodies count.
     pub up: u64,
-    /// Bytes that reached the client; of answers their bodies.
+    /// Bytes delivered to the client. For HTTP, only bodies count.
     pub down: u64,
-    /// The version of TLS that it was agreed on with the client here.
+    /// The negotiated TLS version, with TLS termination.
     pub tls: Option<&'static str>,
-    /// The name that the client asked for by TLS.
+    /// The SNI name.
     pub server_name: Option<Box<str>>,
-    /// The client's identity, by its certificate.
+    /// The identity from the client certificate.
     pub identity: Option<Box<str>>,
 }
 
-/// What a connection is doing. Of several requests the one that is furthest counts.
+/// What a connection is doing. With several requests, the most advanced one counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Activity {
-    /// Its PROXY header or its TLS handshake is not over.
+    /// Reading the PROXY header or performing the TLS handshake.
     Handshake,
-    /// It is over, and the client still reads its end.
+    /// Finished, and waiting for the client to close.
     Closing,
-    /// No request is under way.
+    /// No request is in flight.
     Idle,
-    /// The client has begun a request, and its head is not whole.
+    /// Reading request headers.
     Reading,
-    /// For a limit, for a backend with room, or for a connection to one.
+    /// Waiting for a limit, a backend slot or a backend connection.
     Waiting,
-    /// A backend has the request, and has not begun to answer.
+    /// Waiting for the backend's response.
     Answering,
-    /// Bytes go both ways, or may.
+    /// Relaying data in both directions.
     Relaying,
 }
 
 impl Activity {
-    /// As the API says it.
+    /// The name in the admin API.
     pub fn label(self) -> &'static str {
         match self {
             Activity::Handshake => "handshake",
@@ -75,19 +75,19 @@ impl Activity {
     }
 }
 
-/// What a connection carries.
+/// The protocol of a client connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
-    /// Bytes that are not read.
+    /// Opaque bytes.
     Tcp,
-    /// Requests of HTTP/1.
+    /// HTTP/1.
     Http1,
-    /// Requests of HTTP/2.
+    /// HTTP/2.
     Http2,
 }
 
 impl Protocol {
-    /// As the API says it.
+    /// The name in the admin API.
     pub fn label(self) -> &'static str {
         match self {
             Protocol::Tcp => "tcp",
@@ -97,22 +97,22 @@ impl Protocol {
     }
 }
 
-/// What a connection is called. Its slot finds it without a look at the others, and the digest
-/// tells it from those that had the slot before, also of other workers, nodes and starts.
+/// Identifies a connection. The slot locates it without a scan. The digest distinguishes it from
+/// earlier users of the slot and from connections on other workers, nodes and processes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ConnectionId {
     pub(super) slot: u32,
     digest: u32,
 }
 
-/// A text that is not a [`ConnectionId`].
+/// The error for a string that is not a valid [`ConnectionId`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid connection ID; expected a value such as `1f-8c31d2aa`")]
 pub struct ConnectionIdError;
 
 impl ConnectionId {
-    /// Of the connection in `slot` that was accepted by `listener` so many microseconds after that had
-    /// opened. `salt` is random, and the worker's own.
+    /// The ID of the connection in `slot` that `listener` accepted `began_us` microseconds after it
+    /// opened. `salt` is a random value per worker.
     pub(super) fn new(salt: u64, slot: u32, listener: ListenAddr, began_us: u64) -> Self {
         let whole = format!("{slot} {} {began_us}", listener.0);
         ConnectionId { slot, digest: stable_hash(salt, whole.as_bytes()) as u32 }
@@ -140,7 +140,7 @@ impl FromStr for ConnectionId {
 
 #[cfg(test)]
 impl LiveConnection {
-    /// One of TCP, of `client` in `slot`.
+    /// A TCP connection of `client` in `slot`.
     pub(super) fn sample(slot: u32, client: std::net::IpAddr) -> Self {
         let listener = ListenAddr(([127, 0, 0, 1], 80).into());
         LiveConnection {

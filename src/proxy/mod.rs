@@ -1,4 +1,4 @@
-//! Connections from accept to log line: accepted → admitted → dialled → relayed → logged.
+//! The data plane: accepts, admits, connects, relays and logs connections.
 //!
 //! ```text
 //!   Workers ── one thread per core ──┐   Snapshot ── published whole by the node
@@ -7,8 +7,8 @@
 //!            └─ SessionRecord ──▶ RuleStats, AccessLog
 //! ```
 //!
-//! `connection` has the steps of a connection in one short function. `balancer` does the same for
-//! programs that accept their connections themselves.
+//! `connection` runs the steps of a connection, which are implemented in `listener`, `tcp` and
+//! `http`. `balancer` offers the same to programs that accept connections themselves.
 
 pub mod access_log;
 pub mod auth_plan;

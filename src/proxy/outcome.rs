@@ -1,5 +1,5 @@
-//! The outcomes of sessions. Every fault of the modules below meets here and gets a reason with a
-//! stable label, a side that caused it and a level.
+//! Session outcomes. Every error from the lower layers is mapped here to a reason with a stable
+//! label, the side that caused it, and a severity.
 
 use std::io;
 
@@ -10,7 +10,7 @@ use crate::upstream::{CutReason, DialError};
 /// The side that caused the end of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
-    /// The client, by ending or by what it asked for.
+    /// The client, by closing or by what it requested.
     Client,
     /// This node.
     Proxy,
@@ -19,7 +19,7 @@ pub enum Side {
 }
 
 impl Side {
-    /// As logs and metrics say it.
+    /// The label in logs and metrics.
     pub fn label(self) -> &'static str {
         match self {
             Side::Client => "client",
@@ -38,14 +38,14 @@ impl From<net::Side> for Side {
     }
 }
 
-/// How much an operator should care.
+/// The severity of an outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
-    /// As it should be.
+    /// Normal operation.
     Fine,
-    /// Refused or cut as configured.
+    /// Rejected or closed as configured.
     Notice,
-    /// Something does not work.
+    /// A failure.
     Fault,
 }
 
@@ -58,17 +58,17 @@ macro_rules! reasons {
         }
 
         impl Reason {
-            /// All of them.
+            /// Every reason, in declaration order.
             pub const ALL: &[Reason] = &[$(Reason::$name,)*];
 
-            /// As logs and metrics say it; never changes.
+            /// The stable label in logs and metrics.
             pub fn label(self) -> &'static str {
                 match self {
                     $(Reason::$name => $label,)*
                 }
             }
 
-            /// How much it matters.
+            /// The severity.
             pub fn level(self) -> Level {
                 match self {
                     $(Reason::$name => Level::$level,)*
@@ -79,103 +79,103 @@ macro_rules! reasons {
 }
 
 reasons! {
-    /// Both sides sent all they had and ended.
+    /// Both sides closed normally.
     Ok = "ok", Fine;
-    /// The client had ended its half and was gone when the backend still sent.
+    /// The client had half-closed, and was gone when the backend sent more data.
     ClientClosed = "client_closed", Fine;
     /// The client reset its connection.
     ClientReset = "client_reset", Fine;
-    /// The connection to the client failed otherwise (unreachable, keepalive unanswered).
+    /// The client connection failed in another way, such as a keepalive timeout.
     ClientLost = "client_lost", Fine;
-    /// What the client sent within its session was no TLS, or it ended the session by an alert.
+    /// The client sent invalid TLS records or an alert after the handshake.
     ClientTls = "client_tls_broken", Notice;
-    /// The client sent more HTTP/2 frames that bring nothing than its requests call for.
+    /// The client sent an excessive number of HTTP/2 frames that do no useful work.
     Http2Flood = "http2_flood", Notice;
-    /// What the client sent was no HTTP/2.
+    /// The client violated the HTTP/2 protocol.
     Http2Broken = "http2_broken", Notice;
-    /// Nothing moved for the idle timeout.
+    /// The idle timeout expired.
     IdleTimeout = "idle_timeout", Fine;
     /// The client was banned.
     Banned = "banned", Notice;
     /// Cut because its client was banned with `--cut`.
     BanCut = "ban_cut", Notice;
-    /// The client's network may not connect.
+    /// An access list denied the client.
     AccessDenied = "access_denied", Notice;
-    /// The client's identity may use none of the backends.
+    /// The client's identity is not authorized for any backend.
     NotAuthorized = "not_authorized", Notice;
-    /// Over the rule's rate.
+    /// The client exceeded the rule's rate limit.
     RateLimited = "rate_limited", Notice;
-    /// The client has as many connections as one client may.
+    /// The per-client connection limit is reached.
     ClientCap = "client_cap", Notice;
-    /// The rule has as many connections as it may.
+    /// The rule's connection limit is reached.
     RuleCap = "rule_cap", Notice;
-    /// Its network is none of those that begin with a PROXY header.
+    /// The peer is not a trusted source of PROXY headers.
     ProxyUntrusted = "proxy_untrusted", Notice;
-    /// No PROXY header where there must be one, or a malformed one.
+    /// The required PROXY header is missing or malformed.
     ProxyHeader = "proxy_header", Notice;
-    /// No whole PROXY header in time.
+    /// The PROXY header timed out.
     ProxyTimeout = "proxy_timeout", Notice;
-    /// The client went before it had sent what it was asked for, or while it waited.
+    /// The client disconnected during the handshake or while waiting.
     ClientGone = "client_gone", Notice;
-    /// The client sent nothing, and others needed its slot.
+    /// The client sent nothing and was evicted to free its handshake slot.
     CrowdedOut = "crowded_out", Notice;
-    /// The client does not speak TLS.
+    /// The client did not send TLS.
     NotTls = "not_tls", Notice;
-    /// The handshake was not done in time.
+    /// The TLS handshake timed out.
     TlsTimeout = "tls_timeout", Notice;
-    /// The handshake came to nothing for another reason than those below.
+    /// The TLS handshake failed for a reason not listed below.
     TlsFailed = "tls_failed", Notice;
-    /// The client speaks no version, cipher suite or protocol that is spoken here.
+    /// There is no common TLS version, cipher suite or ALPN protocol.
     TlsIncompatible = "tls_incompatible", Notice;
-    /// The client broke the handshake off, by an alert.
+    /// The client aborted the handshake with an alert.
     TlsRefused = "tls_refused", Notice;
-    /// The client must show a certificate and did not.
+    /// The client did not present the required certificate.
     TlsNoCertificate = "tls_no_certificate", Notice;
-    /// The client's certificate is of no trusted issuer, there is no revocation list of its issuer,
-    /// or it holds no name.
+    /// The client certificate has an untrusted issuer, an issuer without a revocation list, or no
+    /// name.
     TlsUntrusted = "tls_untrusted_certificate", Notice;
-    /// The client's certificate is no longer good, or not yet.
+    /// The client certificate has expired or is not yet valid.
     TlsExpired = "tls_expired_certificate", Notice;
     /// The client's certificate is revoked.
     TlsRevoked = "tls_revoked_certificate", Notice;
-    /// The server name leads to no backend.
+    /// No route matches the SNI name.
     NoRoute = "no_route", Notice;
-    /// No backend could be reached by TLS; the last one failed in its handshake.
+    /// No backend was reached, and the last one failed the TLS handshake.
     BackendTls = "backend_tls_failed", Fault;
-    /// No backend could be spoken to by HTTP/2, which it is configured for.
+    /// No backend was reached, and the last one failed the HTTP/2 handshake.
     BackendHttp2 = "backend_http2_failed", Fault;
-    /// No backend can be used.
+    /// No backend is usable.
     NoBackend = "no_backend", Fault;
-    /// None can be used, because the circuits of backends are open.
+    /// No backend is usable because circuits are open.
     CircuitOpen = "circuit_open", Fault;
-    /// The backends have as many requests as their circuit breaker allows.
+    /// The circuit breaker's `max_requests` is reached.
     MaxRequests = "max_requests", Fault;
     /// All backends are full and there is no queue.
     BackendFull = "backend_full", Fault;
     /// All backends are full and so is the queue.
     QueueFull = "queue_full", Fault;
-    /// No backend had room in time.
+    /// The wait in the queue timed out.
     QueueTimeout = "queue_timeout", Fault;
-    /// No backend accepted; the last one refused or could not be reached.
+    /// No backend was reached, and the last one refused the connection or was unreachable.
     ConnectFailed = "connect_failed", Fault;
-    /// This machine has no local port left from which to connect to the backend.
+    /// This host has no free local port for a connection to the backend.
     NoLocalPort = "no_local_port", Fault;
-    /// No backend accepted; the last one did not answer in time.
+    /// No backend was reached, and the last attempt timed out.
     ConnectTimeout = "connect_timeout", Fault;
-    /// The backend had ended its half and was gone when the client still sent.
+    /// The backend had half-closed, and was gone when the client sent more data.
     UpstreamClosed = "upstream_closed", Fine;
     /// The backend reset its connection.
     UpstreamReset = "upstream_reset", Fault;
-    /// The connection to the backend failed otherwise.
+    /// The backend connection failed in another way.
     UpstreamLost = "upstream_lost", Fault;
-    /// What the backend sent within its session was no TLS, or it ended the session by an alert: by
-    /// TLS 1.3 it refuses a certificate so.
+    /// The backend sent invalid TLS records or an alert after the handshake. This is also how TLS
+    /// 1.3 rejects a client certificate.
     UpstreamTls = "upstream_tls_broken", Fault;
-    /// The backend ended within its answer to a request.
+    /// The backend closed in the middle of a response.
     AnswerTruncated = "answer_truncated", Fault;
-    /// A request was not done in the time that it may take.
+    /// The request timeout expired.
     RequestTimeout = "request_timeout", Notice;
-    /// The deadline that its client had set for a call of gRPC has passed.
+    /// The client's deadline for a gRPC call expired.
     GrpcTimeout = "grpc_timeout", Notice;
     /// Cut because its backend went down.
     DownCut = "down_cut", Notice;
@@ -183,16 +183,16 @@ reasons! {
     DrainCut = "drain_cut", Notice;
     /// Ended by an operator, with `tidegate connections kill`.
     KillCut = "kill_cut", Notice;
-    /// Cut because this node ends.
+    /// Cut because this node is shutting down.
     ShutdownCut = "shutdown_cut", Notice;
-    /// A defect of ours ended the session.
+    /// A bug in tidegate ended the session.
     Panic = "panic", Fault;
 }
 
 /// The end of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Outcome {
-    /// Why.
+    /// Why it ended.
     pub reason: Reason,
     /// The side that caused it.
     pub side: Side,

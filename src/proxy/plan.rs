@@ -1,5 +1,4 @@
-//! A rule as configured: where it listens, which clients may connect, where they go; and where
-//! sessions are logged.
+//! The validated configuration of a rule and of the access log.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -13,39 +12,40 @@ use crate::net::tls::TlsPlan;
 use crate::traffic::{AccessPlan, AuthorizationPlan, BandwidthPlan, CapsPlan, LimitPlan};
 use crate::upstream::PoolPlan;
 
-/// One rule.
+/// The configuration of one rule.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RulePlan {
-    /// Unique.
+    /// A unique name.
     pub name: RuleName,
-    /// Listeners, at least one.
+    /// At least one listen address.
     pub listen: Vec<SocketAddr>,
     /// Backends.
     pub pool: PoolPlan,
-    /// Ends a connection that carried nothing for this long, both directions; zero: never.
+    /// Closes connections that transfer nothing in either direction for this long. Zero disables
+    /// it.
     pub idle_timeout: Duration,
-    /// Connections per second.
+    /// The limit on new connections per second.
     pub rate_limit: Option<LimitPlan>,
-    /// Connections at once.
+    /// The limits on concurrent connections.
     pub caps: CapsPlan,
-    /// Bytes per second.
+    /// The bandwidth limits.
     pub bandwidth: BandwidthPlan,
-    /// By network.
+    /// The IP allow and deny lists.
     pub access: AccessPlan,
-    /// Peers that begin with a PROXY header, and no others may connect; `None`: no peer does.
+    /// If set, only these peers may connect, and they must send a PROXY header.
     pub proxy_from: Option<Vec<IpNet>>,
-    /// TLS with clients; `None`: none.
+    /// TLS toward clients; `None` means plaintext.
     pub tls: Option<TlsPlan>,
-    /// By identity; `None`: every client may use every backend.
+    /// Authorization by client identity; `None` allows every client to use every backend.
     pub authorization: Option<AuthorizationPlan>,
-    /// Routes and options of an HTTP rule; `None`: connections are passed on as they are.
+    /// The routes and options of an HTTP rule; `None` for a TCP rule.
     pub http: Option<HttpPlan>,
 }
 
-/// `access_log:`.
+/// The `access_log` section.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AccessLogPlan {
-    /// Where to.
+    /// The destination.
     pub output: AccessLogOutput,
     /// The format of its lines.
     pub format: AccessLogFormat,
@@ -69,6 +69,6 @@ pub enum AccessLogFormat {
     Json,
     /// `key=value`.
     Text,
-    /// As near to the combined log format as a TCP session comes.
+    /// The combined log format, approximated for TCP sessions.
     Combined,
 }

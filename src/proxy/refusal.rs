@@ -1,4 +1,4 @@
-//! Refusing a client: an orderly close, or a reset.
+//! Closes the connection of a rejected client, gracefully or with a reset.
 
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
@@ -11,35 +11,35 @@ use crate::net::{MaybeTlsStream, reset_on_close};
 
 use super::outcome::Outcome;
 
-/// How long a refused client may take to go.
+/// How long a graceful close waits for the client to close.
 const LINGER: Duration = Duration::from_millis(500);
-/// What it may still send.
+/// How many bytes are read and discarded in that time.
 const LINGER_BYTES: usize = 64 * 1024;
-/// The same for a client that has an answer: it may still be sending the rest of a large request,
-/// and would lose the answer by a reset. Some read nothing before they have sent everything.
+/// The same for a client that was sent a response. It may still be sending a large request, and a
+/// reset would destroy the response. Some clients read nothing until they have sent everything.
 const ANSWERED_LINGER: Duration = Duration::from_secs(30);
-/// How long it may be silent meanwhile.
+/// The read timeout during that wait.
 const ANSWERED_SILENCE: Duration = Duration::from_secs(5);
 const ANSWERED_LINGER_BYTES: usize = 64 * 1024 * 1024;
-/// Refused clients that linger at once, per worker or library balancer; beyond, they are closed
-/// without waiting, or a flood of refused clients would take the descriptors of the admitted ones.
+/// Maximum number of lingering connections per worker or library balancer. Further ones are closed
+/// immediately, so that a flood of rejected clients cannot exhaust the file descriptors.
 const MOST_LINGERING: u32 = 256;
 
-/// A client that is refused, and how.
+/// A rejected client and the way to close its connection.
 pub(super) struct Refusal {
     stream: MaybeTlsStream,
     mode: CloseMode,
     pub(super) outcome: Outcome,
 }
 
-/// How the connection of a refused client is closed.
+/// How the connection of a rejected client is closed.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum CloseMode {
     /// The client reads an end of file.
     Close,
-    /// The client's next call fails.
+    /// The client's next read or write fails.
     Reset,
-    /// The client reads its answer, and then an end of file.
+    /// The client reads its response and then an end of file.
     Answered,
 }
 
@@ -64,11 +64,10 @@ impl Refusal {
         Refusal::new(stream, CloseMode::Answered, outcome)
     }
 
-    /// Closes the client's connection. `lingering` counts the clients that linger.
+    /// Closes the client's connection. `lingering` counts the connections in lingering close.
     ///
-    /// Closing a socket while received bytes lie in it unread, or before more of them come, turns
-    /// the close into a reset. So an orderly close sends the end first and then reads for a moment
-    /// whatever the client had sent without knowing.
+    /// Closing a socket that has or later receives unread data causes a reset. A graceful close
+    /// therefore sends FIN first and then briefly discards what the client has already sent.
     pub(super) async fn send(self, lingering: &AtomicU32) {
         match self.mode {
             CloseMode::Reset => {
@@ -82,7 +81,7 @@ impl Refusal {
                     }
                     _ => (LINGER, LINGER, LINGER_BYTES),
                 };
-                // Boxed: refusing is short, and would make every connection's future larger.
+                // Boxed, so that this short step does not enlarge every connection's future.
                 let closing = Box::pin(close_gracefully(self.stream, silence, most));
                 let _ = timeout(longest, closing).await;
             }
@@ -96,7 +95,7 @@ async fn close_gracefully(mut stream: MaybeTlsStream, silence: Duration, most: u
     }
 }
 
-/// Reads until the end, a silence of this length, or enough.
+/// Discards input until end of file, a read timeout, or `rest` bytes.
 async fn drain(stream: &mut TcpStream, silence: Duration, mut rest: usize) {
     let mut buf = [0; 4096];
     while rest > 0 {

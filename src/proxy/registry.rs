@@ -1,8 +1,8 @@
-//! The live sessions of a worker, registered so that all of them, or those of some clients, can be
-//! cut at once, and that each can be asked what it is doing.
+//! The registry of a worker's open sessions. It can close all of them or those of certain clients,
+//! and query each for its state.
 //!
-//! Each session keeps its client and its waker here, so that neither costs anything until it is
-//! done; a session at rest pays 32 bytes for it, and two atomic loads at every poll.
+//! Each session stores only its client address and its waker here. An idle session costs 32 bytes,
+//! and every poll two atomic loads.
 
 use std::future::poll_fn;
 use std::net::{IpAddr, Ipv6Addr};
@@ -22,23 +22,24 @@ mod round;
 
 /// The generation in which every session is cut.
 const ALL: u32 = u32::MAX;
-/// Sessions looked at before others may begin or end.
+/// Maximum number of slots scanned while the lock is held.
 const AT_ONCE: usize = 4096;
-/// Set in [`ConnectionHandle::slot`]; no worker has so many sessions.
+/// A flag bit in [`ConnectionHandle::slot`]. No worker has enough sessions to need it for the
+/// index.
 const HAS_WAKER: u32 = 1 << 31;
-/// In place of a client's address: its session is cut. No client has this address.
+/// A client address that no client can have, which marks the session as cut.
 const CUT: [u8; 16] = [0xff; 16];
-/// In place of a client's address: the slot is free.
+/// The client address that marks a free slot.
 const VACANT: [u8; 16] = [0; 16];
 
 /// Why a session was cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CloseReason {
-    /// The node ends.
+    /// The node is shutting down.
     Shutdown,
     /// Its client was banned.
     Ban,
-    /// An operator has ended it.
+    /// An operator killed it.
     Kill,
 }
 
@@ -53,23 +54,23 @@ impl From<CloseReason> for Outcome {
     }
 }
 
-/// The live sessions of one worker.
+/// The open sessions of one worker.
 #[derive(Debug)]
 pub(super) struct ConnectionRegistry {
-    /// Grows when some were cut; [`ALL`] in the end.
+    /// Incremented when sessions must check their slots, and set to [`ALL`] at shutdown.
     generation: AtomicU32,
-    /// How often all were woken.
+    /// How many times all sessions have been woken.
     calls: AtomicU32,
     slots: Mutex<Slots>,
-    /// The session that is polled now is to tell of itself.
+    /// The session being polled must report its state.
     asking: AtomicBool,
-    /// What it has told.
+    /// The state that it has reported.
     told: Mutex<Option<LiveConnection>>,
-    /// Why the session that ends now was cut, for its requests.
+    /// Why the session that is now ending was cut, for its requests to log.
     cutting: Mutex<Option<CloseReason>>,
-    /// Held by who asks: one at a time.
+    /// Serializes surveys.
     turn: tokio::sync::Mutex<()>,
-    /// For ids of connections.
+    /// Salts connection IDs.
     pub(super) salt: u64,
 }
 
@@ -92,7 +93,7 @@ impl Default for ConnectionRegistry {
 struct Slots {
     sessions: Vec<Session>,
     free: Vec<u32>,
-    /// Those that are asked now.
+    /// The survey round in progress.
     round: Option<Round>,
 }
 
@@ -105,18 +106,18 @@ struct Session {
 /// The registration of a session; removed on drop.
 pub(super) struct ConnectionHandle {
     registry: Arc<ConnectionRegistry>,
-    /// The index, and [`HAS_WAKER`] once the session's waker is there: a flag of its own would take
-    /// eight bytes of each connection.
+    /// The index, plus [`HAS_WAKER`] once the waker is stored. A separate flag would add 8 bytes to
+    /// every connection.
     slot: u32,
-    /// The last one that was checked.
+    /// The last generation that this session has checked.
     generation: u32,
 }
 
 impl ConnectionRegistry {
-    /// Registers a session of `client`. To be called before the bans are asked for the client: then
-    /// either the ban is seen there, or its cut finds the session here.
+    /// Registers a session of `client`. Call this before checking bans, so that a concurrent ban
+    /// either is seen by that check or finds the session here.
     pub(super) fn enter(self: &Arc<Self>, client: IpAddr) -> ConnectionHandle {
-        // Before the session can be found, so that a cut in between is not taken for an old one.
+        // Read before the session becomes visible, so that a cut in between is not missed.
         let generation = self.generation.load(Ordering::SeqCst);
         let generation = if generation == ALL { 0 } else { generation };
         let session = Session { client: bits(client), waker: None };
@@ -134,8 +135,8 @@ impl ConnectionRegistry {
         ConnectionHandle { registry: Arc::clone(self), slot: index, generation }
     }
 
-    /// Sets the client of the session at `index`, which a PROXY header has named. As with
-    /// [`ConnectionRegistry::enter`], to be called before the bans are asked for it.
+    /// Sets the client of the session at `index` from its PROXY header. As with
+    /// [`ConnectionRegistry::enter`], call this before checking bans.
     pub(super) fn set_client(&self, index: u32, client: IpAddr) {
         let mut slots = self.slots.lock();
         if let Some(session) = slots.sessions.get_mut(index as usize)
@@ -145,19 +146,19 @@ impl ConnectionRegistry {
         }
     }
 
-    /// Cuts all sessions that live, and those that begin later.
+    /// Cuts all current and future sessions.
     pub(super) fn close_all(&self) {
         self.generation.store(ALL, Ordering::SeqCst);
         self.wake_all();
     }
 
-    /// How often all sessions were woken: who waits within one of them for something else may have to
-    /// be woken by it.
+    /// How many times all sessions have been woken. A session compares this to decide whether to
+    /// wake its own subtasks.
     pub(super) fn calls(&self) -> u32 {
         self.calls.load(Ordering::SeqCst)
     }
 
-    /// Has every session polled.
+    /// Wakes every session.
     pub(super) fn wake_all(&self) {
         self.calls.fetch_add(1, Ordering::SeqCst);
         let wakers: Vec<Waker> = {
@@ -167,7 +168,7 @@ impl ConnectionRegistry {
         wakers.into_iter().for_each(Waker::wake);
     }
 
-    /// Cuts the sessions whose client `banned` names; how many.
+    /// Cuts the sessions whose client is `banned`, and returns their number.
     pub(super) fn close_clients(&self, banned: impl Fn(IpAddr) -> bool) -> usize {
         let (mut cut, mut from) = (Vec::new(), 0);
         loop {
@@ -193,29 +194,29 @@ impl ConnectionRegistry {
         number
     }
 
-    /// Has every session look at its slot when it is polled next.
+    /// Makes every session check its slot on its next poll.
     fn next_generation(&self) {
         let next = |generation| (generation != ALL).then(|| (generation + 1) % ALL);
         let _ = self.generation.fetch_update(Ordering::SeqCst, Ordering::SeqCst, next);
     }
 
-    /// Whether the session that is polled now is to tell of itself.
+    /// Whether the session being polled must report its state.
     pub(super) fn is_asking(&self) -> bool {
         self.asking.load(Ordering::Relaxed)
     }
 
-    /// Why the session that ends now was cut, if it was.
+    /// Why the session that is now ending was cut, if it was.
     pub(super) fn cutting(&self) -> Option<CloseReason> {
         *self.cutting.lock()
     }
 
-    /// Lets `tell` change what the session that is polled now has told.
+    /// Lets `tell` modify the report of the session being polled.
     pub(super) fn tell(&self, tell: impl FnOnce(&mut Option<LiveConnection>)) {
         tell(&mut self.told.lock());
     }
 }
 
-/// While a session is polled that is to tell of itself, which may panic.
+/// Clears the query flag after a poll, even if the session panics.
 struct Asking<'a>(&'a ConnectionRegistry);
 
 impl Drop for Asking<'_> {
@@ -237,15 +238,15 @@ impl ConnectionHandle {
         self.slot & !HAS_WAKER
     }
 
-    /// The output of `session`, or why it was cut before. Must stay within one task.
+    /// Runs `session` until it completes or is cut. The future must stay within one task.
     pub(super) async fn unless_closed<F: Future>(
         &mut self,
         mut session: Pin<&mut F>,
     ) -> Result<F::Output, CloseReason> {
         poll_fn(|cx| {
             self.store_waker(cx);
-            // After the waker is stored: either this sees the new generation, or the cut wakes the
-            // task.
+            // The waker is stored first, so either this check sees the new generation or the cut
+            // wakes the task.
             let polled = match self.look() {
                 Found::Nothing => return session.as_mut().poll(cx).map(Ok),
                 Found::Cut(reason) => Poll::Ready(Err(reason)),
@@ -259,8 +260,8 @@ impl ConnectionHandle {
         .await
     }
 
-    /// Polls a session that tells of itself meanwhile. It ends when that is what was asked of it, unless
-    /// it has come to its own end.
+    /// Polls a session and collects its report. If the survey kills it, it ends here unless it has
+    /// just completed.
     #[cold]
     fn poll_asked<F: Future>(
         &self,
@@ -283,7 +284,7 @@ impl ConnectionHandle {
                 false
             }
         };
-        // Behind it, so that the round is over when all is counted.
+        // Mark it last, so that the round ends only after all reports are counted.
         registry.slots.lock().answered(self.index(), Some(survey));
         if ends { Poll::Ready(Err(CloseReason::Kill)) } else { polled.map(Ok) }
     }
@@ -315,7 +316,7 @@ impl ConnectionHandle {
 
 impl Drop for ConnectionHandle {
     fn drop(&mut self) {
-        // The session's requests are gone by now.
+        // The session's requests have been dropped by now.
         *self.registry.cutting.lock() = None;
         let index = self.index();
         let mut slots = self.registry.slots.lock();
@@ -323,7 +324,7 @@ impl Drop for ConnectionHandle {
         let session = std::mem::replace(&mut slots.sessions[index as usize], left);
         slots.free.push(index);
         slots.answered(index, None);
-        // Dropped outside: a waker may own the task that is being dropped.
+        // Drop outside the lock, because a waker may own the task that is being dropped.
         drop(slots);
         drop(session);
     }
@@ -383,7 +384,7 @@ mod tests {
                 session.abort();
             }
         }
-        // A later session is refused elsewhere, not cut.
+        // Admission rejects a later session; the registry does not cut it.
         assert_eq!(registry.enter(ip(1)).unless_closed(pin!(ready(1))).await, Ok(1));
     }
 

@@ -1,4 +1,4 @@
-//! A running rule, and the table of all of them.
+//! A running rule, and the snapshot of all rules.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
@@ -20,27 +20,27 @@ use super::http::HttpRule;
 use super::plan::RulePlan;
 use super::stats::RuleStats;
 
-/// A rule with everything that it works with. A connection keeps the rule that it began with.
+/// A rule with its runtime state. A TCP connection keeps the rule under which it was accepted.
 pub struct Rule {
-    /// What was asked for.
+    /// Its configuration.
     pub plan: RulePlan,
     /// Backends.
     pub pool: Arc<Pool>,
-    /// By network.
+    /// The IP allow and deny lists.
     pub access: Access,
-    /// Connections at once; `None`: no cap.
+    /// The limits on concurrent connections, if any.
     pub caps: Option<Arc<ConnectionCaps>>,
-    /// Connections per second; `None`: no limit.
+    /// The limit on new connections per second, if any.
     pub limiter: Option<Arc<Limiter>>,
-    /// Bytes per second and client; `None`: not paced.
+    /// The per-client bandwidth limits, if any.
     pub client_pacers: Option<Arc<ClientPacers>>,
-    /// TLS with clients; `None`: none.
+    /// TLS toward clients; `None` means plaintext.
     pub tls: Option<Arc<RuleTls>>,
-    /// By identity; `None`: every client may use every backend.
+    /// Authorization by client identity; `None` allows every client to use every backend.
     pub authorization: Option<Arc<Authorization>>,
-    /// Its routes, where it reads requests; `None`: connections are passed on as they are.
+    /// The routes of an HTTP rule; `None` for a TCP rule.
     pub http: Option<Arc<HttpRule>>,
-    /// What it has done; carried over by reloads as long as the rule keeps its name.
+    /// Its counters, which persist across reloads while the rule keeps its name.
     pub stats: Arc<RuleStats>,
 }
 
@@ -58,7 +58,7 @@ impl Rule {
             && self.plan.proxy_from.is_some() == other.plan.proxy_from.is_some()
     }
 
-    /// The pools of those that judge its requests, each once.
+    /// The distinct pools of the rule's forward-auth services.
     pub fn authorities(&self) -> impl Iterator<Item = &Arc<Pool>> {
         let mut seen = HashSet::new();
         let routes = self.http.iter().flat_map(|http| http.routes());
@@ -67,22 +67,22 @@ impl Rule {
     }
 }
 
-/// A rule's TLS at work.
+/// The runtime TLS state of a rule.
 #[derive(Debug)]
 pub struct RuleTls {
-    /// `None`: it ends at the backend.
+    /// `None` for TLS passthrough.
     pub terminator: Option<Terminator>,
-    /// A hello, and the whole handshake, must be done within this.
+    /// The timeout for the ClientHello and the rest of the handshake together.
     pub handshake_timeout: Duration,
-    /// Which backends a name or a protocol leads to.
+    /// Routes by SNI name and ALPN protocol.
     pub routes: Vec<TlsRoute>,
 }
 
 impl RuleTls {
-    /// As `plan` asks for; sessions are resumed by `tickets`.
+    /// Builds the TLS state for `plan`, with `tickets` for session resumption.
     ///
     /// # Errors
-    /// What rustls does not accept of it.
+    /// rustls rejects the settings.
     pub fn new(plan: &TlsPlan, tickets: Arc<dyn ProducesTickets>) -> Result<RuleTls, SetupError> {
         let terminator = match &plan.mode {
             TlsMode::Passthrough => None,
@@ -99,28 +99,28 @@ impl fmt::Debug for Rule {
     }
 }
 
-/// All rules at one moment, published whole.
+/// All rules at one point in time, published atomically.
 #[derive(Debug, Default)]
 pub struct Snapshot {
-    /// In the order of the file.
+    /// In configuration order.
     pub rules: Vec<Arc<Rule>>,
     /// The rule of each listener.
     pub by_listener: HashMap<ListenAddr, Arc<Rule>>,
-    /// `tcp:`; [`TcpOptions::max_handshakes`] is what is read here.
+    /// The `tcp` section. Only [`TcpOptions::max_handshakes`] is read from here.
     pub tcp: TcpOptions,
-    /// Where sessions are logged; `None`: nowhere.
+    /// The access log, if it is enabled.
     pub access_log: Option<Arc<AccessLog>>,
-    /// Clients that may not connect, whatever the rule.
+    /// Clients that are banned from all rules.
     pub bans: View<Bans>,
 }
 
 impl Snapshot {
-    /// No rule at all.
+    /// A snapshot without rules.
     pub fn empty() -> Self {
         Snapshot::default()
     }
 
-    /// `rules`, each at the addresses of its plan.
+    /// A snapshot that serves each rule on its configured listen addresses.
     pub fn new(rules: Vec<Arc<Rule>>, tcp: TcpOptions, access_log: Option<Arc<AccessLog>>) -> Self {
         let by_listener = rules
             .iter()
@@ -131,11 +131,11 @@ impl Snapshot {
         Snapshot { rules, by_listener, tcp, access_log, bans: View::default() }
     }
 
-    /// What requests go by that come on a connection of `rule` to `address`: the rule as it is now.
-    /// `None`: another one is served there, or none, or its handshake requirements have changed;
-    /// such clients have to connect again.
+    /// The current version of `rule`, for the next request on a connection to `address`. Returns
+    /// `None` if the address now has another rule or none, or if the handshake requirements have
+    /// changed. The client must then reconnect.
     pub fn successor(&self, rule: &Arc<Rule>, address: ListenAddr) -> Option<&Arc<Rule>> {
-        // Asked for every request, and mostly nothing has changed.
+        // Fast path: this runs for every request, and usually nothing has changed.
         if let Some(now) = self.rules.iter().take(8).find(|now| Arc::ptr_eq(now, rule)) {
             return Some(now);
         }

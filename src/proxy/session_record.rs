@@ -1,5 +1,5 @@
-//! The record of one session: what is known of it while it lives, counted and logged once when it
-//! ends, whatever ends it.
+//! The record of one session. It is updated while the session is open, and counted and logged
+//! exactly once when it ends for any reason.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -17,35 +17,34 @@ use super::stats::Phase;
 
 mod live;
 
-/// What `log.level` knows the events of this file by.
+/// The log target, which `log.level` filters can name.
 const LOG: &str = "tidegate::proxy::tale";
 
-/// One session. Dropped before it was finished, it was cut with its worker or ended by a panic, and
-/// is logged as such.
+/// One session. If it is dropped unfinished, it is logged as ended by shutdown or by a panic.
 pub(super) struct SessionRecord {
     pub(super) listener: Arc<ListenerContext>,
     pub(super) rule: Arc<Rule>,
     pub(super) client: ClientAddr,
     pub(super) backend: Option<BackendAddr>,
-    /// What TLS has shown of it, and what was wrong.
+    /// TLS details and error text.
     pub(super) tls: Option<Box<TlsDetails>>,
     /// Its index in the worker's `ConnectionRegistry`.
     pub(super) registry_index: u32,
-    /// Microseconds from the listener's opening to its beginning: half the size of an `Instant`.
+    /// The start time in microseconds since the listener opened, which is half the size of an
+    /// `Instant`.
     began_us: u64,
     handshake_us: u32,
     wait_us: u32,
     connect_us: u32,
     pub(super) attempts: u8,
-    /// Whether it is a balancer's own check, by its PROXY header, and no client's.
+    /// Its PROXY header marks it as a health check from a proxy in front, not a client.
     pub(super) local: bool,
-    /// Whether it got so far as to dial.
+    /// Whether it reached the dial step.
     dialed: bool,
     finished: bool,
-    /// Whether it has got so far as to serve requests.
+    /// Whether it has started to serve HTTP requests.
     pub(super) serves_requests: bool,
-    /// Bytes delivered; written by one task only, atomic because it is seen through a shared
-    /// reference.
+    /// Bytes delivered. Only one task writes them; they are atomic to allow a shared reference.
     up: AtomicU64,
     down: AtomicU64,
 }
@@ -80,35 +79,35 @@ impl SessionRecord {
         }
     }
 
-    /// The client's identity, by its certificate.
+    /// The identity from the client certificate.
     pub(super) fn identity(&self) -> Option<&str> {
         self.tls.as_ref()?.identity.as_deref()
     }
 
-    /// The rule that has replaced `rule`, which was its own.
+    /// The rule that has replaced `rule` in a reload.
     pub(super) fn next_rule(&self, rule: &Arc<Rule>) -> Option<Arc<Rule>> {
         let snapshot = self.listener.worker.snapshot.load();
         let now = snapshot.rule(&rule.plan.name)?;
-        // One of the same name that counts anew is another rule.
+        // A rule with the same name but new counters is a different rule.
         let next = Arc::ptr_eq(&now.stats, &rule.stats) && !Arc::ptr_eq(now, rule);
         next.then(|| Arc::clone(now))
     }
 
-    /// Since it began.
+    /// Time since the session started.
     pub(super) fn age(&self) -> Duration {
         let open = time::now().saturating_duration_since(self.listener.opened);
         open.saturating_sub(Duration::from_micros(self.began_us))
     }
 
-    /// Adds the time since `began`, which is an age of it, to that of its handshake: reading the
-    /// PROXY header, the hello, and TLS.
+    /// Adds to the handshake time, which covers the PROXY header and TLS. `began` is the session's
+    /// age when the step started.
     pub(super) fn add_handshake(&mut self, began: Duration) {
         let took = micros(self.age().saturating_sub(began));
         self.handshake_us = self.handshake_us.saturating_add(took);
     }
 
-    /// Sets how long it had lived before it dialled, how long it waited for a backend, and how long
-    /// connecting took.
+    /// Records the session's age before the dial, its time in the backend queue and its connect
+    /// time.
     pub(super) fn set_phases(&mut self, before: Duration, wait: Duration, connect: Duration) {
         self.dialed = true;
         let before = micros(before).saturating_sub(self.handshake_us);
@@ -116,34 +115,34 @@ impl SessionRecord {
         self.connect_us = micros(connect);
     }
 
-    /// When it began to connect to a backend.
+    /// When it started to connect to a backend.
     pub(super) fn dialed_at(&self) -> Instant {
         let before = self.began_us + u64::from(self.handshake_us) + u64::from(self.wait_us);
         self.listener.opened + Duration::from_micros(before)
     }
 
-    /// Since it was connected to a backend.
+    /// Time since it was connected to a backend.
     pub(super) fn relayed(&self) -> Duration {
         let began = self.dialed_at() + duration(self.connect_us);
         time::now().saturating_duration_since(began)
     }
 
-    /// Bytes that backends have got, and its client.
+    /// Bytes delivered to backends and to the client.
     pub(super) fn bytes(&self) -> (u64, u64) {
         (self.up.load(Relaxed), self.down.load(Relaxed))
     }
 
-    /// Counts and logs the end; only the first one counts.
+    /// Counts and logs the outcome. Only the first call has an effect.
     pub(super) fn finish(&mut self, outcome: Outcome) {
         if std::mem::replace(&mut self.finished, true) {
             return;
         }
-        // A check may want no more than to be accepted.
+        // A health check may disconnect as soon as it is accepted.
         let over = self.local && outcome.reason == Reason::ClientGone;
         let outcome = if over { Outcome::new(Reason::Ok, Side::Client) } else { outcome };
         let total = self.age();
         if !self.dialed {
-            // What it waited for never came.
+            // All of its time outside the handshake counts as waiting.
             self.set_phases(total, Duration::ZERO, Duration::ZERO);
         }
         let [handshake, wait, connect] =
@@ -161,7 +160,7 @@ impl SessionRecord {
         if outcome.reason.level() == Level::Fault {
             self.warn(outcome);
         }
-        // Each request has a line of its own; a connection that was ended for its frames has one too.
+        // HTTP requests are logged individually. The connection gets a line only for HTTP/2 errors.
         let for_frames = matches!(outcome.reason, Reason::Http2Flood | Reason::Http2Broken);
         if self.serves_requests && !for_frames {
             return;
@@ -187,7 +186,7 @@ impl SessionRecord {
         }
     }
 
-    /// At most one line per second and rule: at night a dead backend must not fill the disk.
+    /// Logs at most one line per second and rule, so that a dead backend cannot fill the disk.
     fn warn(&self, outcome: Outcome) {
         if let Some(unsaid) = self.rule.stats.may_warn(time::unix_ms()) {
             tracing::warn!(
@@ -221,7 +220,7 @@ impl Drop for SessionRecord {
     }
 }
 
-/// Saturates at 71 minutes, longer than anything waits.
+/// Saturates at 71 minutes, which is longer than any wait.
 fn micros(duration: Duration) -> u32 {
     u32::try_from(duration.as_micros()).unwrap_or(u32::MAX)
 }

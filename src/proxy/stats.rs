@@ -1,4 +1,4 @@
-//! What a rule has done since it began: counts and times, written by all workers.
+//! A rule's counters and latency histograms, written by all workers.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -7,31 +7,29 @@ use super::outcome::Reason;
 use super::retry_counts::RetryCounts;
 use crate::base::PhaseHistogram;
 
-/// Upper bounds of waits and connects, in seconds.
+/// Histogram bounds for waits and connects, in seconds.
 const SHORT: &[f64] =
     &[0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0];
-/// Upper bounds of whole sessions, in seconds.
+/// Histogram bounds for session durations, in seconds.
 const LONG: &[f64] =
     &[0.001, 0.005, 0.025, 0.1, 0.5, 1.0, 5.0, 15.0, 60.0, 300.0, 900.0, 3600.0, 14400.0, 86400.0];
 const BUCKETS: usize = 15;
 const REASONS: usize = Reason::ALL.len();
-/// The parts of a request's time: until a backend was reached, but for connecting; connecting; until
-/// the answer began; and until it ended.
+/// The phases of a request: waiting for a backend, connecting, time to first byte, and total time.
 const REQUEST_PHASES: [&str; 4] = ["wait", "connect", "first_byte", "total"];
-/// Workers write to different shards, or the cache lines of a busy rule would travel between cores.
+/// Workers write to separate shards to avoid cache line contention.
 const SHARDS: usize = 16;
 
-/// A part of a session's time.
+/// A phase of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// Reading what the client shows first: a PROXY header, a hello, a TLS handshake. Only where
-    /// the rule asks for one.
+    /// Reading the PROXY header and performing the TLS handshake, if the rule has either.
     Handshake,
     /// Queued for a token, a permit or a full backend.
     Wait,
     /// Connecting, failed attempts included.
     Connect,
-    /// From accept to the end.
+    /// From accept to close.
     Total,
 }
 
@@ -55,7 +53,7 @@ impl Phase {
     }
 }
 
-/// Counts of one rule.
+/// The counters of one rule.
 #[derive(Debug, Default)]
 pub struct RuleStats {
     shards: [Shard; SHARDS],
@@ -64,23 +62,23 @@ pub struct RuleStats {
     suppressed: AtomicU64,
 }
 
-/// One worker's part of them (workers above [`SHARDS`] share).
+/// One worker's counters. With more than [`SHARDS`] workers, some share a shard.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 pub(crate) struct Shard {
     connections: AtomicU64,
     ended: AtomicU64,
-    /// Live connections of HTTP/2.
+    /// Open HTTP/2 connections.
     http2: AtomicU64,
     bytes_up: AtomicU64,
     bytes_down: AtomicU64,
     outcomes: Outcomes,
     phases: [Histogram; Phase::ALL.len()],
-    /// As [`REQUEST_PHASES`].
+    /// Indexed like [`REQUEST_PHASES`].
     requests: [Histogram; REQUEST_PHASES.len()],
 }
 
-/// By reason.
+/// Indexed by reason.
 #[derive(Debug)]
 struct Outcomes([AtomicU64; REASONS]);
 
@@ -96,12 +94,12 @@ struct Histogram {
     sum_us: AtomicU64,
 }
 
-/// The counts at one moment.
+/// A snapshot of a rule's counters.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RuleCounts {
-    /// Accepted since start.
+    /// Connections accepted since startup.
     pub connections: u64,
-    /// Live now.
+    /// Currently open connections.
     pub active: u64,
     /// Ended sessions by reason; only reasons that occurred. On HTTP rules, `no_local_port` counts
     /// requests.
@@ -115,13 +113,13 @@ pub struct RuleCounts {
 }
 
 impl RuleStats {
-    /// The part that worker `worker` writes to.
+    /// The shard that `worker` writes to.
     pub(crate) fn shard(&self, worker: usize) -> &Shard {
         &self.shards[worker % SHARDS]
     }
 
-    /// Whether a fault may be logged now (once per second), and then how many were not since the
-    /// last.
+    /// Limits warnings to one per second. If one may be logged now, returns how many were
+    /// suppressed since the last.
     pub(crate) fn may_warn(&self, unix_ms: u64) -> Option<u64> {
         let second = unix_ms / 1000;
         if self.warned_s.swap(second, Relaxed) == second {
@@ -131,12 +129,12 @@ impl RuleStats {
         Some(self.suppressed.swap(0, Relaxed))
     }
 
-    /// Everything now.
+    /// A snapshot of all counters.
     pub fn counts(&self) -> RuleCounts {
         let sum = |pick: fn(&Shard) -> &AtomicU64| -> u64 {
             self.shards.iter().map(|shard| pick(shard).load(Relaxed)).sum()
         };
-        // Ends first: read the other way round, more might have ended than had begun.
+        // Read the ended count first, so that it cannot exceed the accepted count.
         let ended = sum(|shard| &shard.ended);
         let connections = sum(|shard| &shard.connections);
         let outcomes = Reason::ALL
@@ -157,8 +155,8 @@ impl RuleStats {
         }
     }
 
-    /// The parts of the time of requests, where the rule reads them: `wait`, `connect`, `first_byte`
-    /// and `total`.
+    /// The histograms of the request phases on an HTTP rule: `wait`, `connect`, `first_byte` and
+    /// `total`.
     pub fn request_phases(&self) -> Vec<PhaseHistogram> {
         let one = |(index, phase): (usize, &'static str)| {
             self.histogram(phase, SHORT, |shard| &shard.requests[index])
@@ -166,12 +164,12 @@ impl RuleStats {
         REQUEST_PHASES.into_iter().enumerate().map(one).collect()
     }
 
-    /// Live connections on which clients speak HTTP/2.
+    /// The number of open HTTP/2 client connections.
     pub fn http2(&self) -> u64 {
         self.shards.iter().map(|shard| shard.http2.load(Relaxed)).sum()
     }
 
-    /// Retries of requests by what they have come to: `ok`, `failed` and `no_budget`.
+    /// Request retries by result: `ok`, `failed` and `no_budget`.
     pub fn retries(&self) -> [(&'static str, u64); 3] {
         self.retries.all()
     }
@@ -215,7 +213,7 @@ impl Shard {
         self.outcomes.0[reason as usize].fetch_add(1, Relaxed);
     }
 
-    /// Counts a connection of HTTP/2 as long as what it returns lives.
+    /// Counts an HTTP/2 connection until the guard is dropped.
     pub(crate) fn speaks_http2(&self) -> Http2Guard<'_> {
         self.http2.fetch_add(1, Relaxed);
         Http2Guard(self)
@@ -233,7 +231,7 @@ impl Shard {
         self.phases[phase as usize].observe(phase.bounds(), time);
     }
 
-    /// Counts a request by the parts of its time, as [`REQUEST_PHASES`].
+    /// Records the phases of one request, in the order of [`REQUEST_PHASES`].
     pub(crate) fn observe_request(&self, times: [Duration; REQUEST_PHASES.len()]) {
         for (histogram, time) in self.requests.iter().zip(times) {
             histogram.observe(SHORT, time);

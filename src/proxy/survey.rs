@@ -1,11 +1,10 @@
-//! A question to the live connections: which of them match a filter, and what they are doing, or
-//! that those end.
+//! A survey lists or kills the open connections that match a filter.
 //!
 //! ```text
 //!   Workers::survey ── so many at a time, woken ──▶ each tells of itself ──▶ Survey: count, keep the first
 //! ```
 //!
-//! Nothing is kept for it while nobody asks. Its memory is bounded by [`MOST_ROWS`], however many
+//! Surveys cost nothing while none is running. [`MOST_ROWS`] bounds their memory, however many
 //! connections there are.
 
 use std::collections::BTreeMap;
@@ -19,62 +18,62 @@ use crate::base::RuleName;
 
 use super::live_connection::{ConnectionId, LiveConnection};
 
-/// The most connections that one answer tells of.
+/// Maximum number of connections that one survey returns.
 pub const MOST_ROWS: usize = 10_000;
 
-/// Which connections are meant: those that match everything that is set.
+/// Selects the connections that match all fields that are set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConnectionFilter {
-    /// This one.
+    /// The connection with this ID.
     pub id: Option<ConnectionId>,
-    /// Of these clients.
+    /// Connections from this network.
     pub client: Option<IpNet>,
-    /// Connected to one of these backends now, or with a request that is.
+    /// Connections that are connected, or have a request in flight, to one of these backends.
     pub backends: Option<Vec<SocketAddr>>,
-    /// Of this rule.
+    /// Connections of this rule.
     pub rule: Option<RuleName>,
 }
 
-/// What comes first.
+/// The sort order of a listing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ConnectionOrder {
-    /// The most bytes, both ways together.
+    /// Most bytes in both directions first.
     #[default]
     Bytes,
-    /// The most bytes to backends.
+    /// Most bytes to backends first.
     Upload,
-    /// The most bytes to the client.
+    /// Most bytes to the client first.
     Download,
-    /// The oldest.
+    /// Oldest first.
     Oldest,
-    /// The youngest.
+    /// Newest first.
     Newest,
-    /// The one on which nothing has moved for longest.
+    /// Longest idle first.
     Idle,
 }
 
-/// What is asked of the connections that match.
+/// What a survey does with the matching connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SurveyAim {
-    /// To tell of the first so many in this order; at most [`MOST_ROWS`].
+    /// Lists up to this many in this order, and never more than [`MOST_ROWS`].
     List(ConnectionOrder, usize),
-    /// To end, with the outcome `kill_cut`.
+    /// Closes them with the outcome `kill_cut`.
     Kill,
 }
 
-/// What has come of a question.
+/// The result of a survey.
 #[derive(Clone, Debug, Default)]
 pub struct Surveyed {
-    /// Connections that match; of those that were to end, all that did by this.
+    /// The number of matching connections or, for a kill, the number closed.
     pub matched: u64,
-    /// Connections that were not asked in time, for their worker is busy.
+    /// The number of connections that were not reached in time because their worker is busy.
     pub unasked: u64,
-    /// The first of those that match.
+    /// The first matching connections in the requested order.
     pub connections: Vec<LiveConnection>,
 }
 
-/// A question under way.
+/// A survey in progress.
 #[derive(Debug)]
 pub(super) struct Survey {
     filter: ConnectionFilter,
@@ -85,9 +84,9 @@ pub(super) struct Survey {
 #[derive(Debug, Default)]
 struct Found {
     matched: u64,
-    /// Connections that were asked and had nothing to tell.
+    /// Connections that were polled but reported nothing.
     silent: u64,
-    /// By their place in the order, the last first; the count tells equals apart.
+    /// Keyed by sort key and arrival, so that the last row of the listing comes first.
     first: BTreeMap<(u64, u64), LiveConnection>,
 }
 
@@ -96,13 +95,13 @@ impl Survey {
         Survey { filter, aim, found: Mutex::default() }
     }
 
-    /// Whether the connection of `client` in `slot` is worth waking.
+    /// Whether the connection of `client` in `slot` can match and has to be woken.
     pub(super) fn may_match(&self, slot: u32, client: IpAddr) -> bool {
         self.filter.id.is_none_or(|id| id.slot == slot)
             && self.filter.client.is_none_or(|net| net.contains(&client.to_canonical()))
     }
 
-    /// Takes what a connection has told. `true`: it is to end.
+    /// Records a connection's report. Returns whether the connection must close.
     pub(super) fn take(&self, connection: LiveConnection) -> bool {
         if !self.filter.matches(&connection) {
             return false;
@@ -122,12 +121,12 @@ impl Survey {
         false
     }
 
-    /// A connection that lives has told nothing, so that nobody knows whether it matches.
+    /// Counts an open connection that reported nothing, so that its match is unknown.
     pub(super) fn take_silence(&self) {
         self.found.lock().silent += 1;
     }
 
-    /// What has come of it; `unasked` connections were not asked.
+    /// Returns the result. `unasked` is the number of connections that were not reached.
     pub(super) fn finish(&self, unasked: u64) -> Surveyed {
         let found = std::mem::take(&mut *self.found.lock());
         let connections = found.first.into_values().rev().collect();
@@ -149,7 +148,7 @@ impl ConnectionFilter {
 }
 
 impl ConnectionOrder {
-    /// The largest comes first.
+    /// The sort key; larger values come first.
     fn key(self, connection: &LiveConnection) -> u64 {
         let age = connection.age.as_micros() as u64;
         match self {
@@ -170,7 +169,7 @@ mod tests {
     use super::*;
     use crate::base::BackendAddr;
 
-    /// One of many: client 10.0.0.N, N bytes down, N seconds old.
+    /// A connection from 10.0.0.N that has received N bytes and is N seconds old.
     fn connection(n: u8) -> LiveConnection {
         LiveConnection {
             rule: if n.is_multiple_of(2) { "even" } else { "odd" }.into(),
@@ -183,7 +182,7 @@ mod tests {
 
     fn asked(filter: ConnectionFilter, aim: SurveyAim) -> (u64, Vec<u64>) {
         let survey = Survey::new(filter, aim);
-        // In no order.
+        // In scrambled order.
         for n in 0..100_u32 {
             survey.take(connection((n * 37 % 100) as u8));
         }
@@ -197,7 +196,7 @@ mod tests {
         assert_eq!(list(ConnectionOrder::Bytes, 3), (100, vec![99, 98, 97]));
         assert_eq!(list(ConnectionOrder::Newest, 3), (100, vec![0, 1, 2]));
         assert_eq!(list(ConnectionOrder::Bytes, 0), (100, vec![]));
-        // Those that are equal are kept as they came, and no more of them.
+        // Ties keep their arrival order.
         assert_eq!(list(ConnectionOrder::Upload, 3), (100, vec![0, 37, 74]));
     }
 

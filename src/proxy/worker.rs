@@ -1,5 +1,5 @@
-//! One worker: a thread with a runtime of its own, its own listening sockets and its own
-//! connections. Nothing on a connection's way crosses to another thread.
+//! A worker: a thread with its own runtime, listening sockets and connections. A connection never
+//! moves to another thread.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,17 +14,17 @@ use super::listener::accept::accept;
 use super::listener::context::ListenerContext;
 use super::worker_context::WorkerContext;
 
-/// A command of the node to a worker.
+/// A command from the node to a worker.
 pub(super) enum Command {
     /// Accept from this socket.
     Listen(ListenAddr, std::net::TcpListener),
-    /// Empty the accept queue and close.
+    /// Drain the backlog and close the listener.
     Unlisten(ListenAddr),
     /// The same for all listeners.
     UnlistenAll,
-    /// Answer when every command before this one is done.
+    /// Reply once all earlier commands have completed.
     Barrier(oneshot::Sender<()>),
-    /// Answer at once: the worker lives.
+    /// Reply immediately, to show that the worker is alive.
     Ping(oneshot::Sender<()>),
 }
 
@@ -68,12 +68,12 @@ pub(super) async fn run(
             }
             Some(Command::Barrier(answer)) => {
                 for task in closing.drain(..) {
-                    // An accept loop that panicked is closed as well.
+                    // An accept loop that panicked has closed its listener too.
                     let _ = task.await;
                 }
                 let _ = answer.send(());
             }
-            // An error: nobody waits for it any more.
+            // Sending fails if the caller has stopped waiting.
             Some(Command::Ping(answer)) => drop(answer.send(())),
         }
         closing.retain(|task| !task.is_finished());
@@ -99,7 +99,7 @@ fn listen(
 
 impl AcceptTask {
     fn stop(self) -> JoinHandle<()> {
-        // An error means that it has ended already.
+        // Sending fails if the loop has already ended.
         let _ = self.stop.send(());
         self.task
     }

@@ -1,4 +1,4 @@
-//! The shared state of one worker, and the count of its live connections.
+//! The shared state of one worker, including its count of open connections.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -18,19 +18,19 @@ use super::rule::Snapshot;
 pub(super) struct WorkerContext {
     pub(super) index: usize,
     pub(super) snapshot: View<Snapshot>,
-    /// Woken when another snapshot is published, for connections that wait under a limit.
+    /// Notified when a new snapshot is published, for connections delayed by a limit.
     pub(super) reloaded: Notify,
     pub(super) registry: Arc<ConnectionRegistry>,
     pub(super) connections: ConnectionCount,
     pub(super) pauses: Pauses,
     pub(super) lingering: AtomicU32,
-    /// Locked by the worker itself, so without a wait.
+    /// Only the worker itself locks this, so it is never contended.
     pub(super) http: Mutex<HttpWorker>,
-    /// Clients are to come to an end, see [`WorkerContext::drain`].
+    /// See [`WorkerContext::drain`].
     draining: AtomicBool,
 }
 
-/// The number of live connections, with a wake-up when it reaches zero.
+/// The number of open connections, with a notification when it reaches zero.
 #[derive(Debug, Default)]
 pub(super) struct ConnectionCount {
     count: AtomicU64,
@@ -52,8 +52,8 @@ impl WorkerContext {
         }
     }
 
-    /// Asks all clients to end: each answer is the last on its connection from now on, and
-    /// connections on which nothing is asked for a moment are closed.
+    /// Starts a graceful shutdown: every response closes its connection from now on, and idle
+    /// connections are closed after a short delay.
     pub(super) fn drain(&self) {
         self.draining.store(true, Ordering::Relaxed);
         self.registry.wake_all();
@@ -79,7 +79,7 @@ impl ConnectionCount {
         self.count.load(Ordering::Relaxed)
     }
 
-    /// Waits until there is none.
+    /// Waits until the count is zero.
     pub(super) async fn idle(&self) {
         loop {
             let none = self.none.notified();

@@ -1,4 +1,4 @@
-//! All workers of a node, as the node sees them.
+//! The node's handle to its worker threads.
 
 use std::io;
 use std::net::TcpListener;
@@ -18,10 +18,10 @@ use super::survey::{ConnectionFilter, Survey, SurveyAim, Surveyed};
 use super::worker::{Command, run};
 use super::worker_context::WorkerContext;
 
-/// For all connections to tell of themselves.
+/// How long a survey waits for all connections to report.
 const PATIENCE: Duration = Duration::from_millis(1500);
 
-/// The worker threads. Dropping them ends their connections.
+/// The worker threads. Dropping them closes their connections.
 #[derive(Debug)]
 pub struct Workers(Vec<WorkerHandle>);
 
@@ -29,17 +29,18 @@ pub struct Workers(Vec<WorkerHandle>);
 #[derive(Debug)]
 struct WorkerHandle {
     worker: Arc<WorkerContext>,
-    /// Unbounded: only the node sends here, a few commands per reload. `None` while dropping.
+    /// Unbounded, because only the node sends, and only a few commands per reload. `None` during
+    /// drop.
     commands: Option<mpsc::UnboundedSender<Command>>,
     thread: Option<thread::JoinHandle<()>>,
 }
 
 impl Workers {
-    /// Starts `n` threads (at least one), which serve what `snapshot` shows. When `drain` is over,
-    /// live connections are cut.
+    /// Starts `n` threads (at least one) that serve the rules in `snapshot`. Open connections are
+    /// cut when `drain` ends.
     ///
     /// # Errors
-    /// No thread or no runtime can be had.
+    /// A thread or its runtime cannot be created.
     pub fn start(n: usize, snapshot: View<Snapshot>, drain: DrainWatch) -> io::Result<Workers> {
         (0..n.max(1))
             .map(|index| WorkerHandle::start(index, snapshot.clone(), drain.clone()))
@@ -47,32 +48,30 @@ impl Workers {
             .map(Workers)
     }
 
-    /// How many there are.
+    /// The number of workers.
     pub fn count(&self) -> usize {
         self.0.len()
     }
 
-    /// Hands each worker one of `sockets`, all bound to `address`; accepting begins at once. The
-    /// rule is looked up by `address` in the snapshot whenever a connection comes, so publish it
-    /// first.
+    /// Gives each worker one of `sockets`, all bound to `address`, and starts accepting
+    /// immediately. Each connection looks up its rule by `address`, so publish the snapshot first.
     pub fn listen(&self, address: ListenAddr, sockets: Vec<TcpListener>) {
         for (socket, handle) in sockets.into_iter().zip(self.0.iter().cycle()) {
             handle.send(Command::Listen(address, socket));
         }
     }
 
-    /// Wakes the connections that wait by the limits of the snapshot before: another was published.
+    /// Wakes the connections that are delayed by a limit, after a new snapshot was published.
     pub fn reloaded(&self) {
         self.0.iter().for_each(|handle| handle.worker.reloaded.notify_waiters());
     }
 
-    /// Has HTTP clients at rest see whether their rule is still there.
+    /// Makes idle HTTP connections check whether their rule still exists.
     pub fn recheck_clients(&self) {
         self.0.iter().for_each(|handle| handle.worker.registry.wake_all());
     }
 
-    /// Accepts what waits in the queues of `address`, then closes its listeners. Live connections
-    /// stay.
+    /// Drains the backlog of `address` and closes its listeners. Open connections continue.
     pub fn unlisten(&self, address: ListenAddr) {
         self.0.iter().for_each(|handle| handle.send(Command::Unlisten(address)));
     }
@@ -83,7 +82,7 @@ impl Workers {
         self.settled().await;
     }
 
-    /// Returns when all commands sent so far are done.
+    /// Waits until all commands sent so far have completed.
     pub async fn settled(&self) {
         let answers: Vec<_> = self
             .0
@@ -95,12 +94,12 @@ impl Workers {
             })
             .collect();
         for answer in answers {
-            // A worker that is gone has nothing left to do.
+            // A worker that has exited has nothing left to do.
             let _ = answer.await;
         }
     }
 
-    /// Waits for a sign of life from every worker; `false` when the thread of one has ended.
+    /// Pings every worker and waits for the replies. Returns `false` if a worker thread has exited.
     pub async fn answer(&self) -> bool {
         let ping = |handle: &WorkerHandle| {
             let (alive, answer) = oneshot::channel();
@@ -116,12 +115,12 @@ impl Workers {
         true
     }
 
-    /// Live connections, refused ones on their way out included.
+    /// The number of open connections, including rejected ones that are still closing.
     pub fn live(&self) -> u64 {
         self.0.iter().map(|handle| handle.worker.connections.count()).sum()
     }
 
-    /// Returns when no connection lives.
+    /// Waits until no connection is open.
     pub async fn idle(&self) {
         while self.live() > 0 {
             for handle in &self.0 {
@@ -130,13 +129,13 @@ impl Workers {
         }
     }
 
-    /// Ends all live connections with the outcome `shutdown_cut`, and any that comes later.
+    /// Closes all current and future connections with the outcome `shutdown_cut`.
     pub fn cut(&self) {
         self.0.iter().for_each(|handle| handle.worker.registry.close_all());
     }
 
-    /// Ends the live connections of clients whose ban says so, with the outcome `ban_cut`; how
-    /// many. Publish the bans first.
+    /// Closes the connections of clients banned with `--cut`, with the outcome `ban_cut`, and
+    /// returns their number. Publish the bans first.
     pub fn cut_banned(&self, bans: &Bans) -> usize {
         self.0
             .iter()
@@ -144,14 +143,14 @@ impl Workers {
             .sum()
     }
 
-    /// Has every live connection look whether those of its backend were cut.
+    /// Makes every open connection check whether its backend's sessions were cut.
     pub fn check_cuts(&self) {
         self.0.iter().for_each(|handle| handle.worker.registry.wake_all());
     }
 
-    /// Asks the live connections that match `filter` what they are doing, or has them end. All workers at
-    /// once, and each so many at a time that others do not wait for it; who asks meanwhile waits. What has
-    /// not come together within `PATIENCE` is counted as unasked.
+    /// Lists or kills the open connections that match `filter`. Workers are surveyed in parallel,
+    /// in batches that do not stall other connections. Concurrent surveys take turns. Connections
+    /// that have not reported within 1.5 s are counted in [`Surveyed::unasked`].
     pub async fn survey(&self, filter: ConnectionFilter, aim: SurveyAim) -> Surveyed {
         let survey = Arc::new(Survey::new(filter, aim));
         let deadline = tokio::time::Instant::from_std(time::now() + PATIENCE);
@@ -161,7 +160,7 @@ impl Workers {
         survey.finish(unasked)
     }
 
-    /// How often accepting paused, by cause.
+    /// How often accepting was paused, by cause.
     pub fn accept_pauses(&self) -> Vec<(&'static str, u64)> {
         let mut total = Vec::new();
         self.0.iter().for_each(|handle| handle.worker.pauses.add_to(&mut total));
@@ -169,9 +168,11 @@ impl Workers {
     }
 }
 
-/// Closes idle connections to backends in time. Also, a runtime at rest sleeps until its earliest
-/// timer, and setting an earlier one has to wake it by a system call: without this timer, every
-/// connect's time limit would do so, as long as no other connect is under way.
+/// Closes expired idle backend connections.
+///
+/// The timer also saves system calls. An idle runtime sleeps until its earliest timer, and setting
+/// an earlier one has to wake it. Without this tick, every connect timeout would do so unless
+/// another connect were in progress.
 async fn tick_every_second(worker: Arc<WorkerContext>) {
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -200,7 +201,7 @@ impl WorkerHandle {
 
     fn send(&self, command: Command) {
         if let Some(commands) = &self.commands {
-            // An error means that the worker is gone, and so is what it should have ended.
+            // Sending fails if the worker has exited, in which case the command is moot.
             let _ = commands.send(command);
         }
     }
@@ -208,10 +209,10 @@ impl WorkerHandle {
 
 impl Drop for WorkerHandle {
     fn drop(&mut self) {
-        // The worker ends when its command channel is closed.
+        // The worker exits when its command channel closes.
         self.commands = None;
         if let Some(thread) = self.thread.take() {
-            // A panic of the thread is on stderr already.
+            // If the thread panicked, the message is already on stderr.
             let _ = thread.join();
         }
     }

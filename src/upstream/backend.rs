@@ -1,5 +1,4 @@
-//! One backend as connections see it: its counters, its cap, its bandwidth; and the lease that
-//! gives a place back.
+//! A backend's counters and limits, and the lease that holds one of its connection slots.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -23,62 +22,62 @@ use crate::http::RequestStats;
 use crate::net::tls::{OriginatePlan, Originator};
 use crate::traffic::{AdaptiveCap, Pacer, PermitStore, SharedCap};
 
-/// What is to know when a place at a backend comes free: the queue of connections that wait for
-/// one.
+/// Notified when a slot is released. Implemented by the backend queue.
 pub(super) trait PlaceObserver: fmt::Debug + Send + Sync {
-    /// A place went back, at whichever backend.
+    /// A slot was released at some backend.
     fn place_freed(&self);
 }
 
-/// What is to know when requests to a backend fail: its pool, which may eject it.
+/// Notified of failures at a backend. Implemented by the pool, which may eject the backend.
 pub(super) trait FailureObserver: Send + Sync {
-    /// Requests have failed `in_a_row`, the last one for `reason`.
+    /// A request failed for `reason`, bringing the consecutive failures to `in_a_row`.
     fn request_failed(&self, backend: &BackendCounters, reason: &dyn fmt::Display, in_a_row: u32);
 
-    /// The backend has ended sessions of so many `clients` at once and without a byte, and answered
-    /// nobody meanwhile.
+    /// The backend has closed the sessions of `clients` different clients immediately and without
+    /// data, and has responded to no other client in between.
     fn sessions_ended_silently(&self, backend: &BackendCounters, clients: u32);
 }
 
-/// What is to know what became of the one request for which a lease is. Dropped before, it went without
-/// a result.
+/// Receives the result of a circuit breaker probe. Dropping it first means that there was no
+/// result.
 pub(super) trait ProbeObserver: fmt::Debug + Send + Sync {
-    /// The backend did what was asked of it, or not. Only the first call counts.
+    /// Reports whether the probe succeeded. Only the first call counts.
     fn probe_ended(&self, good: bool);
 }
 
-/// The counters of an address. They outlive pools: a reload carries it over, and so does a name
-/// that leaves an address and comes back to it while connections to it live.
+/// The counters of one address. They persist across reloads, and across DNS changes that remove and
+/// restore the address while it still has connections.
 #[derive(Debug)]
 pub(super) struct BackendCounters {
     pub(super) address: SocketAddr,
-    /// Connections live or being made, and those of the other nodes. Counted before the connect,
-    /// so that a hundred dials at once cannot pass a cap together.
+    /// Open and opening connections, local and on peers. A connection is counted before the
+    /// connect, so that concurrent dials cannot exceed the limit together.
     pub(super) load: Arc<BackendLoad>,
-    /// Connections made since start.
+    /// Successful connects since startup.
     pub(super) connections: AtomicU64,
-    /// Connects that failed since start.
+    /// Failed connects since startup.
     pub(super) failures: AtomicU64,
-    /// Connects and requests that failed since the last success.
+    /// Failed connects and requests since the last success.
     pub(super) failures_in_a_row: AtomicU32,
-    /// What the last success has put an end to: it may turn out to be none.
+    /// The failure streak that the last success ended. It is restored if that response is
+    /// truncated.
     forgiven: AtomicU32,
-    /// Other nodes check the backend: a connect that fails is news.
+    /// Other nodes check the backend, so a failed connect triggers a local check.
     pub(super) delegated: AtomicBool,
-    /// Clients that keep it still come, though it is not chosen for others.
+    /// Sticky clients still use the backend, although it receives no new clients.
     pub(super) is_kept: AtomicBool,
-    /// Idle connections, where there is a cap.
+    /// Idle connections, tracked only if the backend has a connection limit.
     pub(super) idle: CappedIdle,
-    /// Ends its live sessions.
+    /// When and why its open sessions were last closed by force.
     pub(super) cuts: Cuts,
     pub(super) silent_ends: SilentEnds,
-    /// Set where a breaker opens circuits.
+    /// Set if a circuit breaker is configured.
     circuit: OnceLock<Arc<SharedCircuit>>,
     pub(super) probe_right: Mutex<ProbeRight>,
-    /// Requests that a breaker has judged, and those of them that failed.
+    /// Requests that the circuit breaker has evaluated; the next field counts the failed ones.
     requests: AtomicU64,
     request_failures: AtomicU64,
-    /// All requests that it got, and how long its answers took to begin.
+    /// Status and time to first byte of all requests.
     pub(super) answers: RequestStats,
     /// When its circuit was last closed.
     closings: Cuts,
@@ -113,7 +112,7 @@ impl BackendCounters {
         }
     }
 
-    /// How long it is used at `now`.
+    /// Time since the backend was added.
     pub(super) fn age(&self, now: Instant) -> Duration {
         self.cuts.age(now)
     }
@@ -122,12 +121,13 @@ impl BackendCounters {
         self.load.own()
     }
 
-    /// A connect succeeded, which says nothing yet of what the backend makes of the connection.
+    /// Counts a successful connect. It does not reset the failure streak, because a backend that
+    /// accepts connections may still fail every request.
     pub(super) fn connected(&self) {
         self.connections.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// A connect failed; how many connects and requests have in a row.
+    /// Counts a failed connect and returns the number of consecutive failures.
     pub(super) fn connect_failed(&self) -> u32 {
         self.failures.fetch_add(1, Ordering::Relaxed);
         self.requests.fetch_add(1, Ordering::Relaxed);
@@ -135,9 +135,9 @@ impl BackendCounters {
         self.failed()
     }
 
-    /// The backend did what was asked of it.
+    /// Resets the failure streak.
     fn succeeded(&self) {
-        // Read first: the cache line stays shared between workers as long as nothing fails.
+        // Read before writing, so that workers keep sharing the cache line while nothing fails.
         let failures = self.failures_in_a_row.load(Ordering::Relaxed);
         if failures != 0 {
             self.failures_in_a_row.store(0, Ordering::Relaxed);
@@ -147,13 +147,13 @@ impl BackendCounters {
         }
     }
 
-    /// What began as a success was none.
+    /// Restores the failure streak after a response that first counted as a success has failed.
     fn take_back_success(&self) {
         let failures = self.forgiven.swap(0, Ordering::Relaxed);
         self.failures_in_a_row.fetch_max(failures, Ordering::Relaxed);
     }
 
-    /// The backend did not; how many times in a row.
+    /// Counts a failure and returns the number of consecutive failures.
     fn failed(&self) -> u32 {
         self.count_failure();
         self.failures_in_a_row.fetch_add(1, Ordering::Relaxed).saturating_add(1)
@@ -164,76 +164,76 @@ impl BackendCounters {
         self.load.failures.failed(self.age(time::now()));
     }
 
-    /// The circuit of the backend, which a breaker may open.
     pub(super) fn circuit(&self) -> &SharedCircuit {
         self.circuit.get_or_init(Arc::default)
     }
 
-    /// Shares the circuit with whoever else has it; the first one stays.
+    /// Attaches the circuit that is shared with the cluster. Only the first call has an effect.
     pub(super) fn set_circuit(&self, circuit: Arc<SharedCircuit>) {
         let _ = self.circuit.set(circuit);
     }
 
-    /// Requests that a breaker has judged, since start.
+    /// Requests that the circuit breaker has evaluated since startup.
     pub(super) fn request_totals(&self) -> RequestTotals {
         let failures = self.request_failures.load(Ordering::Relaxed);
         RequestTotals { requests: self.requests.load(Ordering::Relaxed), failures }
     }
 
-    /// The circuit was closed: the backend begins anew, whatever becomes of requests that it got before.
+    /// Resets the failure state after the circuit closes. Requests sent before `now` no longer
+    /// count against the backend.
     pub(super) fn circuit_closed(&self, now: Instant) {
         self.closings.cut(CutReason::Down, now);
         self.failures_in_a_row.store(0, Ordering::Relaxed);
     }
 }
 
-/// A backend in one pool: its counters and what this pool's plan says of it.
+/// A backend's counters together with its settings in one pool.
 #[derive(Debug)]
 pub(super) struct PoolBackend {
     pub(super) counters: Arc<BackendCounters>,
-    /// Hears of failed requests, as long as it lives.
+    /// Receives failure reports while the pool exists.
     pub(super) pool: Weak<dyn FailureObserver>,
-    /// As configured.
+    /// The endpoint as configured.
     pub(super) name: Endpoint,
-    /// The same on every node.
+    /// A hash of the address, the same on every node.
     pub(super) id: u64,
     pub(super) weight: u32,
     pub(super) backup: bool,
-    /// Most connections at once.
+    /// Maximum number of concurrent connections.
     pub(super) cap: Option<u32>,
-    /// Goes below the cap as latency says.
+    /// Lowers the limit when latency rises.
     pub(super) adaptive: Option<Arc<AdaptiveCap>>,
-    /// How long it takes to answer decides whether it is chosen.
+    /// The balancing policy uses its latency.
     pub(super) measures_latency: bool,
-    /// Permits, when the cap is over the cluster.
+    /// Permits, if the limit is cluster-wide.
     pub(super) shared_cap: Option<Arc<SharedCap>>,
-    /// TLS towards it.
+    /// TLS toward the backend.
     pub(super) tls: Option<Arc<Originator>>,
     /// The settings behind `tls`, which can be compared across reloads.
     pub(super) tls_plan: Option<Arc<OriginatePlan>>,
-    /// Connections begin with a PROXY header, so that each belongs to one client.
+    /// Connections start with a PROXY header, so each belongs to one client.
     pub(super) names_clients: bool,
-    /// It can be chosen, by the backend set that was published last.
+    /// The latest published backend set can select it.
     pub(super) in_use: AtomicBool,
-    /// Judges the answers to requests, where there is one that opens circuits.
+    /// Set if a circuit breaker evaluates its responses.
     pub(super) breaker: Option<BreakerPlan>,
-    /// Requests at once, to all backends of the pool together.
+    /// The limit on concurrent requests across the whole pool.
     pub(super) request_cap: Option<RequestCap>,
-    /// The right to probe it, where other nodes may have that.
+    /// The cluster-wide permit to probe it. `None` on a standalone node.
     pub(super) probe_cap: Option<Arc<SharedCap>>,
-    /// The lease of this one is for a probe: what comes of it decides on the circuit.
+    /// Set on the copy that is leased for a probe, whose result decides whether the circuit closes.
     pub(super) probe: Option<Box<dyn ProbeObserver>>,
     pub(super) upload: Option<Arc<Pacer>>,
     pub(super) download: Option<Arc<Pacer>>,
 }
 
 impl PoolBackend {
-    /// Takes a place, or `None` when it is full.
+    /// Takes a slot, or returns `None` if the backend is full.
     pub(super) fn take_place(self: &Arc<Self>) -> Option<Lease> {
         self.within_request_cap(|| self.take_own_place())
     }
 
-    /// What `take` gives, if the pool may have one more request.
+    /// Calls `take` if the pool's request limit allows one more request.
     fn within_request_cap(&self, take: impl FnOnce() -> Option<Lease>) -> Option<Lease> {
         let Some(cap) = &self.request_cap else { return take() };
         if !cap.acquire() {
@@ -248,7 +248,7 @@ impl PoolBackend {
 
     fn take_own_place(self: &Arc<Self>) -> Option<Lease> {
         let active = &self.counters.load.own;
-        // SeqCst here and where a place goes back: see the docs of `queue`.
+        // SeqCst here and on release prevents lost wakeups; see the `queue` module.
         let taken = match (&self.shared_cap, self.cap) {
             (Some(shared_cap), _) => {
                 let taken = shared_cap.acquire();
@@ -271,25 +271,26 @@ impl PoolBackend {
         taken.then(|| Lease(Arc::clone(self)))
     }
 
-    /// Most connections at once as it is now.
+    /// The current connection limit.
     pub(super) fn limit(&self) -> Option<u32> {
         self.adaptive.as_ref().map(|adaptive| adaptive.limit()).or(self.cap)
     }
 
-    /// Counts one more, unless there are `cap` already.
+    /// Increments the connection count unless it has reached `cap`.
     fn take_one_of(&self, cap: u32) -> bool {
         let one_more = |active| (active < cap).then_some(active + 1);
         let active = &self.counters.load.own;
         active.fetch_update(Ordering::SeqCst, Ordering::SeqCst, one_more).is_ok()
     }
 
-    /// Whether connections to it may rest for other clients' requests.
+    /// Whether its connections may be kept idle and reused for other clients.
     pub(super) fn keeps_idle(&self) -> bool {
         let used = || self.counters.is_kept.load(Ordering::Relaxed);
         !self.names_clients && (self.in_use.load(Ordering::Relaxed) || used())
     }
 
-    /// Before a connect: ends idle connections that, with all places taken, are more than the cap.
+    /// Closes idle connections until active and idle connections together fit the limit. Called
+    /// before each connect.
     pub(super) fn make_room(&self) {
         let Some(cap) = self.cap else { return };
         let load = &self.counters.load;
@@ -297,7 +298,7 @@ impl PoolBackend {
         self.counters.idle.shrink(cap.saturating_sub(used) as usize);
     }
 
-    /// As [`PoolBackend::take_place`], when no owner of the permits answers.
+    /// Like [`PoolBackend::take_place`], for when no permit owner responds.
     pub(super) fn take_place_without_owner(self: &Arc<Self>, all: &PermitStore) -> Option<Lease> {
         let shared_cap = self.shared_cap.as_ref()?;
         self.within_request_cap(|| {
@@ -308,25 +309,25 @@ impl PoolBackend {
         })
     }
 
-    /// It could not be reached, and is to blame: where it was to be probed, that has failed.
+    /// Fails the probe, if this backend was leased for one.
     pub(super) fn probe_failed(&self) {
         if let Some(probe) = &self.probe {
             probe.probe_ended(false);
         }
     }
 
-    /// The same backend for one request, its `probe`. Its connection serves no other.
+    /// A copy of this backend for a single probe request. Its connection is not reused.
     pub(super) fn probed(&self, probe: Box<dyn ProbeObserver>) -> Arc<PoolBackend> {
         Arc::new(PoolBackend { probe: Some(probe), ..self.apart() })
     }
 
-    /// The same backend for a connection that goes by HTTP/1.1, whatever else is offered to it.
+    /// A copy of this backend that offers only HTTP/1.1 in ALPN.
     pub(super) fn by_http1(&self) -> PoolBackend {
         let tls = self.tls.as_ref().map(|tls| Arc::new(tls.offering(&[b"http/1.1"])));
         PoolBackend { tls, ..self.apart() }
     }
 
-    /// The same backend, without others that know of it.
+    /// A copy that shares the counters but belongs to no backend set.
     fn apart(&self) -> PoolBackend {
         PoolBackend {
             counters: Arc::clone(&self.counters),
@@ -353,7 +354,8 @@ impl PoolBackend {
     }
 }
 
-/// A place at a backend, given back on drop. One pointer: it is held as long as the connection.
+/// A connection slot at a backend, released on drop. It is a single pointer because it lives as
+/// long as the connection.
 #[derive(Debug)]
 #[must_use = "the place is given back when the lease is dropped"]
 pub struct Lease(Arc<PoolBackend>);
@@ -364,19 +366,19 @@ impl Lease {
         BackendAddr(self.0.counters.address)
     }
 
-    /// The backend's bandwidth from clients, shared by all its connections; `None` is unlimited.
+    /// The upload limit that all connections to the backend share; `None` means unlimited.
     pub fn upload(&self) -> Option<&Pacer> {
         self.0.upload.as_deref()
     }
 
-    /// The backend's bandwidth to clients, shared by all its connections; `None` is unlimited.
+    /// The download limit that all connections to the backend share; `None` means unlimited.
     pub fn download(&self) -> Option<&Pacer> {
         self.0.download.as_deref()
     }
 
-    /// Reports what came of the connection, or of one request on it; `Err` says why the backend is to
-    /// blame. Failures in a row eject it, as failed connects do (those are reported where they
-    /// happen). A success costs one read.
+    /// Reports the result of the connection, or of one request on it. `Err` describes a failure of
+    /// the backend. Consecutive failures eject it, as failed connects do; those are reported by the
+    /// connect itself. A success normally only reads atomics.
     pub(crate) fn report(&self, result: Result<(), &dyn fmt::Display>) {
         let counters = self.counters();
         if let Some(probe) = &self.0.probe {
@@ -393,9 +395,9 @@ impl Lease {
         }
     }
 
-    /// As [`Lease::report`], of a request that `worker` sent at `began`: the status of its answer and
-    /// how long that took to begin, or why there was none. Where there is a circuit breaker, an answer
-    /// may be a failure as well: whether it was one.
+    /// Like [`Lease::report`], for a request that `worker` sent at `began`. `answer` is the
+    /// status and time to first byte, or the reason why there was none. Returns whether the request
+    /// counts as a failure; with a circuit breaker, a response can be one too.
     pub(crate) fn report_request(
         &self,
         (worker, began): (usize, Instant),
@@ -405,8 +407,8 @@ impl Lease {
         self.judge_request(began, answer)
     }
 
-    /// Counts a request. Without a status there was no answer; how long one took to begin may not be
-    /// known.
+    /// Records a request in the statistics. Status 0 means no response, and a zero duration means
+    /// that the time to first byte was not measured.
     fn count_request(&self, (worker, began): (usize, Instant), (status, took): (u16, Duration)) {
         let took = if took.is_zero() { time::now().duration_since(began) } else { took };
         self.counters().answers.observe(worker, status, took);
@@ -428,14 +430,15 @@ impl Lease {
             self.report(Ok(()));
             return false;
         }
-        // What was sent before the circuit closed may fail long after it, and says nothing any more.
+        // A request sent before the circuit closed can fail much later, and must not reopen it.
         if counters.closings.since(|| began).is_some() {
             return true;
         }
         counters.request_failures.fetch_add(1, Ordering::Relaxed);
         match fault {
             Ok(Some(fault)) if breaker.failures > 0 => self.report(Err(&fault)),
-            // It counts for the share of failures alone; in a row only those without an answer do.
+            // The response counts toward the error rate only. Here, only requests without any
+            // response count as consecutive failures.
             Ok(_) => {
                 self.0.probe_failed();
                 self.report(Ok(()));
@@ -445,8 +448,8 @@ impl Lease {
         true
     }
 
-    /// As [`Lease::report_request`], of an answer that is a failure to who sends requests again. A breaker
-    /// judges it by itself: a 429 is meant for the client.
+    /// Like [`Lease::report_request`], for a response that the retry policy treats as a failure. A
+    /// circuit breaker applies its own rules instead, under which a 429 is not a failure.
     pub(crate) fn report_failed_answer(
         &self,
         (worker, began): (usize, Instant),
@@ -460,8 +463,8 @@ impl Lease {
         }
     }
 
-    /// Reports that the backend has not sent all of an answer, which was reported by its `status` when it
-    /// began. One that `has_failed` then is no second failure.
+    /// Reports a truncated response whose `status` was already reported. If it was counted as a
+    /// failure then (`has_failed`), it is not counted again.
     pub(crate) fn report_cut_answer(
         &self,
         (worker, began): (usize, Instant),
@@ -477,25 +480,23 @@ impl Lease {
         }
     }
 
-    /// Counts a request that `worker` sent at `began`, and whose client waited no longer.
+    /// Counts a request whose client disconnected before the response.
     pub(crate) fn count_given_up(&self, (worker, began): (usize, Instant)) {
         self.count_request((worker, began), (499, Duration::ZERO));
     }
 
-    /// Whether what has the lease decides about the circuit of its backend.
+    /// Whether this lease is for a circuit breaker probe.
     pub(crate) fn is_probe(&self) -> bool {
         self.0.probe.is_some()
     }
 
-    /// Why what has the lease since `began` is to end now, if it is: the backend's live sessions were
-    /// cut.
+    /// Why a session that took this lease at `began` must close now, if it must.
     pub(crate) fn cut_reason(&self, began: impl FnOnce() -> Instant) -> Option<CutReason> {
         self.counters().cuts.since(began)
     }
 
-    /// The output of `session`, which has the lease since `began`, or why the live sessions of its
-    /// backend were cut before. Whoever cuts them has their tasks woken, see
-    /// `Pool::wake_on_cut`.
+    /// Runs `session`, which took this lease at `began`, until it completes or the backend's
+    /// sessions are cut. No waker is registered here; see `Pool::wake_on_cut`.
     pub(crate) async fn unless_cut<F: Future>(
         &self,
         began: Instant,
@@ -518,9 +519,10 @@ impl Lease {
         }
     }
 
-    /// Reports that the backend has ended such a connection of `client` at once, before the client did,
-    /// and without a byte. When that befalls several clients and no other gets an answer, it counts as
-    /// so many failed connects. Load balancing counts every such session, even from a single client.
+    /// Reports that the backend closed a session of `client` immediately, before the client did and
+    /// without sending data. If this happens to several clients while no other gets a response,
+    /// each counts as a failed connect. Load balancing counts every such session, even from a
+    /// single client.
     pub(crate) fn report_silent_end(&self, client: IpAddr) {
         let counters = self.counters();
         counters.count_failure();

@@ -1,4 +1,5 @@
-//! One check of one backend. Its cost is bounded by the caller's timeout and by the sizes here.
+//! Runs one health check of one backend, bounded by the configured timeout and the size limits
+//! here.
 
 mod grpc;
 mod h2;
@@ -27,20 +28,18 @@ pub(super) use mysql::MysqlTransport;
 /// Limit on response headers. It is above the largest `max_header`, so a backend that can serve
 /// clients does not fail its check.
 const MAX_HEAD: usize = 64 * 1024;
-/// Most bytes of a body that are searched, and of an answer in another protocol that are read.
+/// Maximum number of bytes read from an HTTP body or from a response in another protocol.
 const MAX_BODY: usize = 64 * 1024;
-/// How long a server may take to end a session that was ended in order.
+/// How long to wait for the server to close after a graceful shutdown.
 const FAREWELL: Duration = Duration::from_millis(200);
 
-/// What a check found, in words.
+/// The result of a check, with a description for operators.
 #[derive(Debug)]
 pub(super) enum ProbeResult {
-    /// The backend has passed.
     Good(String),
-    /// The backend has failed.
     Bad(String),
-    /// It was none of both, and what was known before holds: this node lacked the resources for a
-    /// check, or the backend serves as many as it can.
+    /// The previous state still applies: this node lacked the resources to run the check, or the
+    /// backend is at its own connection limit.
     Inconclusive(String),
 }
 
@@ -77,17 +76,17 @@ impl From<io::Error> for ProbeResult {
     }
 }
 
-/// The backend that is checked, and how connections to it begin.
+/// The backend to check and how to connect to it.
 #[derive(Clone, Copy)]
 pub(super) struct Target<'a> {
     pub(super) address: SocketAddr,
-    /// As configured.
+    /// The endpoint as configured.
     pub(super) name: &'a str,
     pub(super) tcp: &'a TcpOptions,
-    /// As for clients' connections; a check's own port gets neither.
+    /// The same as for client traffic. A separate check port gets neither a PROXY header nor TLS.
     pub(super) send_proxy: Option<HeaderVersion>,
     pub(super) tls: Option<&'a Originator>,
-    /// What requests go by; on a check's own port, HTTP/1.1.
+    /// The HTTP version. A separate check port uses HTTP/1.1.
     pub(super) protocol: BackendProtocol,
 }
 
@@ -127,7 +126,8 @@ pub(super) async fn check(
         };
         match connected {
             Ok(stream) => {
-                // A server that has several names takes the request for another one's otherwise.
+                // Send the SNI name as `Host`, or a server with virtual hosts may route to another
+                // site.
                 let name = tls.server_name().unwrap_or(target.name);
                 let protocol = target.protocol.agreed(Some(stream.get_ref().1.alpn_protocol()));
                 probe(kind, ("https", name), protocol, stream, &mut found).await;
@@ -135,7 +135,7 @@ pub(super) async fn check(
             Err(fault) => found = Some(ProbeResult::Bad(format!("tls: {fault}"))),
         }
     };
-    // What was found holds, also when the time is over before the session has ended.
+    // A result stays valid even if the timeout expires while the session is closing.
     let _ = tokio::time::timeout(plan.timeout, work).await;
     found.unwrap_or_else(|| ProbeResult::Bad(format!("timed out after {}", Millis(plan.timeout))))
 }
@@ -150,8 +150,9 @@ async fn connect(target: Target<'_>) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-/// The PROXY header of a connection of our own. Version 2 has a command for it. For version 1 its
-/// specification asks for the connection's own addresses, since some backends refuse `UNKNOWN`.
+/// The PROXY header for a connection that has no client. Version 2 has the `LOCAL` command. For
+/// version 1 the specification recommends the connection's own addresses, because some backends
+/// reject `UNKNOWN`.
 fn own_header(version: HeaderVersion, stream: &TcpStream) -> io::Result<Vec<u8>> {
     if version == HeaderVersion::V2 {
         return Ok(write_local(version));
@@ -166,7 +167,7 @@ fn own_header(version: HeaderVersion, stream: &TcpStream) -> io::Result<Vec<u8>>
     Ok(write_header(version, &info))
 }
 
-/// Checks the backend that is reached by `scheme`, and called `name`.
+/// Runs the protocol part of a check on an established connection.
 async fn probe(
     kind: &CheckKind,
     (scheme, name): (&str, &str),
@@ -211,7 +212,7 @@ async fn run_dialogue(
     }
 }
 
-/// Says what `dialogue` has to say, until it knows how the server is; with what is to be sent last.
+/// Runs `dialogue` until it has a result. Also returns the bytes that close the session.
 async fn converse(
     dialogue: &mut dyn Dialogue,
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
@@ -220,11 +221,12 @@ async fn converse(
     let mut send = dialogue.opening();
     loop {
         if !send.is_empty() {
-            // An error shows when the answer is read, and there may be one.
+            // Ignore write errors: the server may have sent a response, and otherwise the read
+            // fails.
             let _ = stream.write_all(&send).await;
             let _ = stream.flush().await;
         }
-        // One read may have brought several answers.
+        // One read may have returned several responses.
         match dialogue.read(&received) {
             Step::End { send, finding } => return Ok((finding, send)),
             Step::Continue { used, send: next } => {
@@ -248,7 +250,7 @@ async fn converse(
     }
 }
 
-/// Sends `farewell` and waits for the server's end, so that it sees no broken connection.
+/// Sends `farewell` and waits for the server to close, so that it logs no aborted connection.
 async fn end_session(mut stream: impl AsyncRead + AsyncWrite + Unpin, farewell: &[u8]) {
     if stream.write_all(farewell).await.is_ok() && stream.shutdown().await.is_ok() {
         let _ = tokio::io::copy(&mut stream.take(MAX_BODY as u64), &mut tokio::io::sink()).await;
@@ -283,7 +285,7 @@ impl HttpProbe<'_> {
             self.evaluate(response).await
         };
         tokio::pin!(exchange, connection);
-        // The connection is driven from here and ends with us: a check leaves no task behind.
+        // Drive the connection here, so that a check leaves no task behind.
         tokio::select! {
             biased;
             found = &mut exchange => found,
@@ -309,8 +311,8 @@ impl HttpProbe<'_> {
                 Some(Ok(frame)) => {
                     let piece = frame.into_data().unwrap_or_default();
                     let room = MAX_BODY - read.len();
-                    // Only the new piece is searched, with what may have begun before it: a body in
-                    // tiny pieces must not cost its length squared.
+                    // Search only the new chunk and an overlap, so that a body in tiny chunks does
+                    // not take quadratic time.
                     let from = read.len().saturating_sub(wanted.len());
                     read.extend_from_slice(&piece[..piece.len().min(room)]);
                     if contains(&read[from..], wanted.as_bytes()) {
@@ -330,7 +332,7 @@ fn contains(text: &[u8], wanted: &[u8]) -> bool {
     wanted.is_empty() || text.windows(wanted.len()).any(|window| window == wanted)
 }
 
-/// A duration as the configuration writes it.
+/// Formats a duration in milliseconds.
 struct Millis(Duration);
 
 impl std::fmt::Display for Millis {
@@ -349,7 +351,7 @@ mod tests {
         assert!(matches!(of(libc::EMFILE), ProbeResult::Inconclusive(_)));
         assert!(matches!(of(libc::ECONNREFUSED), ProbeResult::Bad(_)));
         assert!(matches!(of(libc::EADDRNOTAVAIL), ProbeResult::Inconclusive(_)));
-        // An IPv6 backend on a host without IPv6: it cannot be used, and that should be seen.
+        // An IPv6 backend on a host without IPv6 is unusable and must be reported as down.
         assert!(matches!(of(libc::ENETUNREACH), ProbeResult::Bad(_)));
     }
 }

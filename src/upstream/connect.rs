@@ -1,4 +1,4 @@
-//! One attempt to connect to a backend, with what is sent first.
+//! One connection attempt to a backend, including TLS and the initial bytes.
 
 use std::error::Error;
 use std::io;
@@ -15,23 +15,23 @@ use crate::base::{BackendAddr, time};
 use crate::net::tls::Session;
 use crate::net::{self, MaybeTlsStream, TcpOptions};
 
-/// The first bytes that a backend gets.
+/// The first bytes sent to a backend.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Preamble<'a> {
-    /// A PROXY header; comes before TLS, if there is any.
+    /// A PROXY header, sent before any TLS handshake.
     pub header: &'a [u8],
-    /// What the client has sent already; goes within TLS, as all that it sends later.
+    /// Bytes already read from the client, sent inside TLS like the rest of its data.
     pub first: &'a [u8],
 }
 
-/// What a connect gives.
+/// A newly opened backend connection.
 #[derive(Debug)]
 pub(crate) struct Connection {
     /// Connected, with the pool's `tcp` options.
     pub(crate) stream: TcpStream,
-    /// TLS on it, when the backend is to be reached by TLS.
+    /// The TLS session, if the backend uses TLS.
     pub(crate) session: Option<Box<Session>>,
-    /// How long it took.
+    /// Time spent connecting.
     pub(crate) took: Duration,
 }
 
@@ -48,9 +48,9 @@ impl Preamble<'_> {
 }
 
 impl Pool {
-    /// Connects to the backend of `lease`, which is of this pool, within `connect_timeout` and
-    /// before `deadline`. What the backend is to blame for counts against it; a success is only one
-    /// when [`Lease::report`] says so, for a backend that accepts may still not answer.
+    /// Connects to the backend of `lease` within `connect_timeout` and before `deadline`. Failures
+    /// of the backend count against it. Success is recorded only by [`Lease::report`], because a
+    /// backend that accepts may still not respond.
     ///
     /// # Errors
     /// [`DialError::Connect`], [`DialError::Timeout`], or [`DialError::Deadline`] when there was no
@@ -64,7 +64,7 @@ impl Pool {
         self.connect_to(lease.backend(), preamble, deadline)
     }
 
-    /// As [`Pool::connect`], for more than one request.
+    /// Like [`Pool::connect`], for a connection that is not tied to one lease.
     #[expect(clippy::manual_async_fn, reason = "memory per dial")]
     pub(super) fn connect_to<'a>(
         &'a self,
@@ -87,11 +87,11 @@ impl Pool {
                     .await
                     .map(|connected| connected.map(|stream| (stream, None)))
             } else {
-                // Boxed: most backends are reached without a preamble and TLS.
+                // Boxed, because most connections need neither a preamble nor TLS.
                 let mut accepted = false;
                 let opened = connect_and_open(backend, preamble, &plan.tcp, &mut accepted);
                 match timeout(longest, Box::pin(opened)).await {
-                    // The backend has accepted; what does not answer is its TLS.
+                    // The TCP connect succeeded, so it is the TLS handshake that timed out.
                     Err(_) if accepted => Ok(Err(broken_tls("TLS handshake timed out"))),
                     result => result,
                 }
@@ -115,7 +115,7 @@ impl Pool {
     }
 }
 
-/// Connects, goes through the handshake, and writes the header before it and the rest after it.
+/// Connects, then sends the PROXY header, performs the TLS handshake and sends the client's bytes.
 async fn connect_and_open(
     backend: &PoolBackend,
     preamble: Preamble<'_>,
@@ -125,7 +125,7 @@ async fn connect_and_open(
     let mut stream = net::connect(backend.counters.address, tcp).await?;
     *accepted = true;
     let Some(tls) = &backend.tls else {
-        // In one piece: some backends want to see a header in their first read.
+        // Use one write, because some backends expect the complete header in their first read.
         stream.write_all(&[preamble.header, preamble.first].concat()).await?;
         return Ok((stream, None));
     };
@@ -135,13 +135,13 @@ async fn connect_and_open(
     Ok((stream, Some(session)))
 }
 
-/// The same kind of error for every failed handshake: the backend did accept.
+/// Wraps a handshake failure as `InvalidData`, which distinguishes it from a failed TCP connect.
 fn broken_tls(fault: impl Into<Box<dyn Error + Send + Sync>>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, fault)
 }
 
-/// Whether an error counts against the backend. Having no local port left for it does not, though
-/// another backend may still be reached.
+/// Whether an error counts against the backend. Running out of local ports does not, although
+/// another backend may still be reachable.
 pub(super) fn blames_backend(fault: &DialError) -> bool {
     match fault {
         DialError::Connect { error, .. } => !fault.is_own_fault() && !net::is_out_of_ports(error),

@@ -1,4 +1,4 @@
-//! The connections to backends of one worker that requests of HTTP may use.
+//! A worker's reusable backend connections for HTTP requests.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -11,32 +11,32 @@ use super::private::PrivateScope;
 use super::shared::{SharedBackend, SharedConnections};
 use crate::net::{MessageStream, SharedStream};
 
-/// Those of HTTP/1.1 that rest, and those of HTTP/2.
+/// Idle HTTP/1.1 connections and shared HTTP/2 connections.
 #[derive(Debug)]
 pub(crate) struct WorkerConnections {
     pub(crate) idle: IdleConnections,
     shared: SharedConnections,
 }
 
-/// What a request asks of its connection.
+/// A request's requirements for its connection.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Wanted {
-    /// It cannot be sent twice, see [`IdleConnections::take`].
+    /// The request cannot be retried; see [`IdleConnections::take`].
     pub(crate) once: bool,
-    /// It may go over to a WebSocket.
+    /// The request may upgrade to a WebSocket.
     pub(crate) websocket: bool,
 }
 
-/// What there is for a request.
+/// The result of looking for a reusable connection.
 #[derive(Debug)]
 pub(crate) enum Found {
-    /// Somewhere to send it.
+    /// A connection or stream that can be used now.
     Ready {
         stream: MessageStream,
         /// The connection has served requests before.
         reused: bool,
     },
-    /// Connections that it may wait for.
+    /// HTTP/2 connections on which the request can wait for a stream.
     Shared(Arc<SharedBackend>),
     /// The request needs a new connection.
     Nothing,
@@ -54,7 +54,7 @@ impl Default for WorkerConnections {
 }
 
 impl WorkerConnections {
-    /// What there is to the backend of `lease`, which is of `pool`.
+    /// Looks for a connection to the backend of `lease`, which belongs to `pool`.
     pub(crate) fn find(
         &mut self,
         pool: &Arc<Pool>,
@@ -107,7 +107,7 @@ impl WorkerConnections {
         }
     }
 
-    /// Ends what has rested long enough; to be called every second or so.
+    /// Closes expired connections. Call about once per second.
     pub(crate) fn prune(&mut self, now: Instant) {
         if self.idle.len() > 0 {
             self.idle.prune(now);

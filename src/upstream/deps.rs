@@ -1,4 +1,4 @@
-//! What a pool needs of the rest of the node.
+//! The node-wide services that a pool uses.
 
 use std::sync::Arc;
 
@@ -8,23 +8,23 @@ use crate::health::{CircuitTable, LocalVerdicts, VoteSource};
 use crate::net::Resolver;
 use crate::traffic::{PermitStore, SharedPacers};
 
-/// What a pool shares with the rest of the node.
+/// Services that a pool shares with the rest of the node.
 #[derive(Clone)]
 pub struct PoolDeps {
-    /// Resolves backends that are names.
+    /// Resolves backend host names.
     pub resolver: Resolver,
-    /// This node's own verdicts, for its peers.
+    /// This node's health check results, which are sent to its peers.
     pub verdicts: Arc<LocalVerdicts>,
-    /// Verdicts of the other nodes.
+    /// The peers' health check results.
     pub peers: Arc<dyn VoteSource>,
-    /// Permits of caps that are over the cluster.
+    /// Permits for cluster-wide connection limits.
     pub permits: Arc<PermitStore>,
-    /// Bandwidth that all nodes share.
+    /// Cluster-wide bandwidth limits.
     pub shared_pacers: Arc<SharedPacers>,
-    /// Counts of connections, own and the other nodes'.
+    /// Connection counts of this node and its peers.
     pub loads: Arc<LoadTable>,
-    /// Circuits of backends, own and the other nodes' word on them.
+    /// Circuit breaker state of this node and its peers.
     pub circuits: Arc<CircuitTable>,
-    /// Is told what becomes of backends.
+    /// Receives backend events.
     pub events: EventSink,
 }

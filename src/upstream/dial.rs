@@ -1,5 +1,4 @@
-//! From a client to a connected backend: a choice, and a connect to what was chosen, until one
-//! succeeds.
+//! Selects a backend and connects to it, trying further backends until one succeeds.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -28,46 +27,46 @@ mod streams;
 pub struct Dialed {
     /// Connected, with the pool's `tcp` options.
     pub stream: TcpStream,
-    /// TLS on it, when the backend is to be reached by TLS.
+    /// The TLS session, if the backend uses TLS.
     pub session: Option<Box<Session>>,
-    /// Its place; keep it as long as the connection.
+    /// The backend slot. Keep it as long as the connection.
     pub lease: Lease,
-    /// Backends tried, this one included.
+    /// Number of backends tried, including this one.
     pub attempts: u32,
-    /// Time spent waiting for a full backend.
+    /// Time spent in the backend queue.
     pub queued: Duration,
     /// Time spent connecting, failed attempts included.
     pub connect: Duration,
 }
 
-/// A connection to a backend, for one request of HTTP.
+/// A backend connection or stream for one HTTP request.
 #[derive(Debug)]
 pub(crate) struct Reached {
     pub(crate) stream: MessageStream,
-    /// The place of the request.
+    /// The request's backend slot.
     pub(crate) lease: Lease,
     /// The connection has served requests before.
     pub(crate) reused: bool,
-    /// Backends tried, this one included.
+    /// Number of backends tried, including this one.
     pub(crate) attempts: u32,
     /// Time spent connecting, failed attempts included.
     pub(crate) connect: Duration,
-    /// When.
+    /// When the connection became available.
     pub(crate) at: Instant,
 }
 
-/// Where a connection to a backend comes from.
+/// Whether a backend connection was reused or newly opened.
 enum Source<T> {
     Idle(T),
     New(Connection),
 }
 
 impl Selection<'_> {
-    /// The backend of `lease` gave `error`, after so much time spent connecting: returns it as that of
-    /// all tries so far.
+    /// Excludes the backend of `lease` after `error`, and returns the error to report if no other
+    /// backend succeeds. `connecting` is the total time spent connecting so far.
     ///
     /// # Errors
-    /// No other backend is to be tried.
+    /// The dial must stop, because its deadline has passed or this node is out of resources.
     fn pass_over(
         &mut self,
         lease: Lease,
@@ -93,8 +92,9 @@ impl Selection<'_> {
 }
 
 impl Pool {
-    /// As [`Pool::reach`], when a place is free at once and `find` has a connection to its backend, which
-    /// is most often so. `Err`: how [`Pool::reach`] goes on with the same choice, if it may.
+    /// The fast path of [`Pool::reach`]: succeeds if a slot is free and `find` has a connection to
+    /// that backend. `Err` contains the seed with which [`Pool::reach`] repeats the same selection,
+    /// if one was made.
     pub(crate) fn reach_at_once(
         &self,
         choice: Choice<'_>,
@@ -111,12 +111,13 @@ impl Pool {
         Err(Some(selection.pick()))
     }
 
-    /// As [`Pool::dial`] for one request, from `began` on: `find` may have a connection to the backend
-    /// that was chosen, and learns when that was. A new one begins with `header`. Backends that could
-    /// not be connected to are added to `missed`.
+    /// Like [`Pool::dial`], for one HTTP request that started at `began`. `find` receives each
+    /// selected backend and the current time, and may supply an existing connection. A new
+    /// connection starts with `header`. Backends that could not be reached are appended to
+    /// `missed`.
     ///
     /// # Errors
-    /// As [`Pool::dial_waiting`].
+    /// See [`Pool::dial_waiting`].
     pub(crate) async fn reach<'a>(
         self: &'a Arc<Self>,
         choice: Choice<'a>,
@@ -130,7 +131,7 @@ impl Pool {
         let mut selection = self.select(choice, waiting)?;
         let connected = if self.plan().protocol == BackendProtocol::Http1 {
             let preamble = Preamble { header, first: &[] };
-            // What has passed since is known, and reading a clock costs more than adding.
+            // Adding the known elapsed time is cheaper than reading the clock.
             let idle = |lease: &Lease, passed| match find(lease, began + passed) {
                 Found::Ready { stream, .. } => Some(stream),
                 _ => None,
@@ -149,14 +150,15 @@ impl Pool {
         Ok(Reached { stream, lease, reused, attempts, connect, at })
     }
 
-    /// Connects `client` to a backend: the policy's choice, then lazily the next one, at most
-    /// `connect_attempts` of them and none twice. When all are full it waits in the pool's queue.
-    /// With a filter the choice, retries and the wait are among the backends that it allows, as if
-    /// the pool had no others. Ends before `connect_timeout × connect_attempts + queue.timeout`.
-    /// May be awaited on any runtime; when cancelled it gives back whatever it holds.
+    /// Connects `client` to a backend. Tries up to `connect_attempts` different backends in the
+    /// policy's order, and waits in the pool's queue if all are full. With a filter, selection,
+    /// retries and queuing consider only the backends that it allows.
+    ///
+    /// Completes within `connect_timeout × connect_attempts + queue.timeout`. The future can be
+    /// awaited on any runtime, and releases its slot when dropped.
     ///
     /// # Errors
-    /// [`DialError`]: the last attempt's error, or why there was none.
+    /// [`DialError`]: the last attempt's error, or the reason why no attempt was made.
     pub fn dial<'a>(
         self: &'a Arc<Self>,
         client: ClientAddr,
@@ -165,11 +167,11 @@ impl Pool {
         self.dial_with(client, only, Preamble::default())
     }
 
-    /// As [`Pool::dial`]; `preamble` is what the backend gets first. An attempt is done when the
-    /// handshake is and the preamble is written.
+    /// Like [`Pool::dial`], but sends `preamble` first. An attempt succeeds once the handshake is
+    /// complete and the preamble is written.
     ///
     /// # Errors
-    /// As there.
+    /// See [`Pool::dial`].
     pub fn dial_with<'a>(
         self: &'a Arc<Self>,
         client: ClientAddr,
@@ -179,10 +181,10 @@ impl Pool {
         self.dial_waiting(client, only, preamble, Waiting::default())
     }
 
-    /// As [`Pool::dial_with`], for a client that may leave, or go over to another pool, while it
-    /// waits: then `E` is [`WaitingDialError`].
+    /// Like [`Pool::dial_with`], for a client that may disconnect or move to a replacement pool
+    /// while it is queued. Use [`WaitingDialError`] as `E` to tell these cases apart.
     ///
-    /// Not an `async fn`: that would keep its arguments twice.
+    /// Not an `async fn`, which would store its arguments twice.
     #[expect(clippy::manual_async_fn, reason = "memory per dial")]
     pub(crate) fn dial_waiting<'a, E: From<WaitingDialError> + From<DialError>>(
         self: &'a Arc<Self>,
@@ -198,7 +200,7 @@ impl Pool {
             let none = |_: &Lease, _| None::<Infallible>;
             let (lease, Source::New(connection), connect) =
                 self.connect_to_any(&mut selection, preamble, deadline, none).await?;
-            // Nothing more is known of what goes over it.
+            // The relayed protocol is opaque, so a successful connect counts as a success.
             lease.report(Ok(()));
             let Connection { stream, session, .. } = connection;
             let (attempts, queued) = (selection.failures() + 1, selection.queued());
@@ -206,11 +208,11 @@ impl Pool {
         }
     }
 
-    /// Tries the backends of `selection` until there is a connection to one: an idle one that `idle`
-    /// has, after the time that the choice took, or a new one. With the time spent connecting, failed
-    /// attempts included.
+    /// Tries the backends of `selection` until one has an idle connection or accepts a new one.
+    /// `idle` receives the time elapsed so far. Also returns the time spent connecting, including
+    /// failed attempts.
     ///
-    /// Not an `async fn`: that would keep its arguments twice.
+    /// Not an `async fn`, which would store its arguments twice.
     #[expect(clippy::manual_async_fn, reason = "memory per dial")]
     fn connect_to_any<T>(
         &self,
@@ -246,10 +248,10 @@ impl Pool {
         }
     }
 
-    /// When a dial that begins `now` ends at the latest.
+    /// The deadline of a dial that starts at `now`.
     fn dial_deadline(&self, waiting: &Waiting<'_>, now: Instant) -> Instant {
         let plan = self.plan();
-        // A client that waits already keeps its time limit.
+        // A client that is already queued keeps its original timeout.
         let wait = waiting
             .entry
             .as_ref()

@@ -1,4 +1,4 @@
-//! Why a client got no backend.
+//! The error type for backend selection and connection.
 
 use std::io;
 use std::time::Duration;
@@ -6,53 +6,53 @@ use std::time::Duration;
 use crate::base::BackendAddr;
 use crate::net::is_resource_exhaustion;
 
-/// Why a client got no backend.
+/// Why a client could not be connected to a backend.
 #[derive(Debug, thiserror::Error)]
 pub enum DialError {
-    /// No backend can be used.
+    /// No backend is usable.
     #[error("no backend available")]
     NoBackend,
-    /// None can be used, because circuits are open.
+    /// No backend is usable because circuits are open.
     #[error("no backend available: the circuit breaker is open")]
     CircuitOpen,
-    /// The pool has as many requests as its breaker allows.
+    /// The circuit breaker's `max_requests` is reached.
     #[error("the circuit breaker's `max_requests` limit is reached")]
     MaxRequests,
-    /// The client may use none of the pool's backends.
+    /// The client is not allowed to use any of the pool's backends.
     #[error("the client is not allowed to use any backend")]
     NotAllowed,
-    /// All that may be used are full, and there is no queue.
+    /// All allowed backends are full, and there is no queue.
     #[error("all backends are at their connection limit")]
     Full,
-    /// All are full and so is the queue.
+    /// All backends are full, and so is the queue.
     #[error("all backends are at their connection limit and the queue is full")]
     QueueFull,
-    /// No place came free within the queue's timeout.
+    /// No slot became free within the queue timeout.
     #[error("timed out in the backend queue")]
     QueueTimeout,
-    /// The last one tried could not be connected to.
+    /// The last connection attempt failed.
     #[error("cannot connect to {address} (attempt {attempts}): {error}")]
     Connect {
-        /// The last one.
+        /// The last backend tried.
         address: BackendAddr,
-        /// Why not.
+        /// The cause.
         error: io::Error,
-        /// Backends tried.
+        /// Number of backends tried.
         attempts: u32,
-        /// Spent connecting, to all of them, microseconds.
+        /// Total time spent connecting, in microseconds.
         took_us: u32,
     },
-    /// The last one tried did not answer in time.
+    /// The last connection attempt timed out.
     #[error("timed out connecting to {address} (attempt {attempts})")]
     Timeout {
-        /// The last one.
+        /// The last backend tried.
         address: BackendAddr,
-        /// Backends tried.
+        /// Number of backends tried.
         attempts: u32,
-        /// Spent connecting, to all of them, microseconds.
+        /// Total time spent connecting, in microseconds.
         took_us: u32,
     },
-    /// The dial as a whole took too long.
+    /// The overall deadline for the dial has passed.
     #[error("connect deadline exceeded")]
     Deadline,
 }
@@ -74,7 +74,7 @@ impl DialError {
         }
     }
 
-    /// Backends tried.
+    /// Number of backends tried.
     pub fn attempts(&self) -> u32 {
         match self {
             DialError::Connect { attempts, .. } | DialError::Timeout { attempts, .. } => *attempts,
@@ -82,12 +82,13 @@ impl DialError {
         }
     }
 
-    /// Whether this node lacked the resources for a connect: another backend would not help.
+    /// Whether this node lacked the resources to connect, so that trying another backend is
+    /// pointless.
     pub(crate) fn is_own_fault(&self) -> bool {
         matches!(self, DialError::Connect { error, .. } if is_resource_exhaustion(error))
     }
 
-    /// Spent connecting.
+    /// Time spent connecting.
     pub(crate) fn took(&self) -> Duration {
         match self {
             DialError::Connect { took_us, .. } | DialError::Timeout { took_us, .. } => {
@@ -97,7 +98,7 @@ impl DialError {
         }
     }
 
-    /// The same for another request that has waited for the same connect.
+    /// A copy for another request that waited for the same connection attempt.
     pub(super) fn copy(&self) -> Self {
         match self {
             DialError::Connect { address, error, attempts, took_us } => {
@@ -116,7 +117,7 @@ impl DialError {
         }
     }
 
-    /// The error of the last of `tried` connects, which took `took` together.
+    /// Sets the attempt count and the time to the totals of the whole dial.
     pub(super) fn in_all(mut self, tried: u32, took: Duration) -> Self {
         if let DialError::Connect { attempts, took_us, .. }
         | DialError::Timeout { attempts, took_us, .. } = &mut self

@@ -1,8 +1,8 @@
-//! What the answers of a backend say about it: whether it fails, for all that prefer the less loaded;
-//! how long it takes, where a policy or a cap goes by that.
+//! Feeds response results back into load balancing: failures for the load-aware policies, and
+//! latency for `peak_ewma` and adaptive limits.
 //!
-//! A latency is the time from a request that was sent whole to the beginning of its answer. What a
-//! client takes to send its body, and how long an answer lasts, is none of it.
+//! Latency runs from the end of the request to the first byte of the response. It excludes the
+//! client's upload time and the length of the response.
 
 use std::time::Instant;
 
@@ -10,21 +10,21 @@ use super::backend::Lease;
 use crate::base::time;
 use crate::traffic::{Ending, Tells};
 
-/// Whether an answer means that the backend could not do what it should: not one that says that it
-/// will never do it.
+/// Whether `status` indicates a backend failure. 501 and 505 only reject an unsupported request.
 fn is_failure(status: u16) -> bool {
     (500..600).contains(&status) && !matches!(status, 501 | 505)
 }
 
 impl Lease {
-    /// A request was sent whole: how it ends will be told.
+    /// Reports that the complete request was sent. Its result must be reported later.
     pub(crate) fn asked(&self) {
         if let Some(adaptive) = &self.backend().adaptive {
             adaptive.begin();
         }
     }
 
-    /// Reports the answer that began at `now`, to a request that was sent whole at `asked`, if it was.
+    /// Reports a response that started at `now`. `asked` is when the request was complete, if it
+    /// was.
     pub(crate) fn answered(&self, status: u16, now: Instant, asked: Option<Instant>) {
         self.judge(status, now);
         match (is_failure(status), asked) {
@@ -34,8 +34,8 @@ impl Lease {
         }
     }
 
-    /// As [`Lease::answered`], of an answer whose end tells whether it is a failure: that is reported by
-    /// [`Lease::answer_ended`].
+    /// Like [`Lease::answered`], for a response whose result is known only at its end and is then
+    /// reported with [`Lease::answer_ended`].
     pub(crate) fn answering(&self, now: Instant, asked: Option<Instant>) {
         let Some(asked) = asked else { return };
         if self.backend().measures_latency {
@@ -45,7 +45,7 @@ impl Lease {
         self.ended(|| now, asked, Tells::Latency);
     }
 
-    /// Reports the status that such an answer came to.
+    /// Reports the final status of such a response.
     pub(crate) fn answer_ended(&self, status: u16) {
         self.judge(status, time::now());
     }
@@ -58,8 +58,8 @@ impl Lease {
         }
     }
 
-    /// Reports that a request, which was sent whole at `asked`, got no answer. `late`: because client
-    /// or deadline waited no longer.
+    /// Reports that a request completed at `asked` got no response. `late` means that the client or
+    /// a timeout gave up on it.
     pub(crate) fn unanswered(&self, asked: Instant, late: bool) {
         self.ended(time::now, asked, if late { Tells::AtLeast } else { Tells::Nothing });
     }

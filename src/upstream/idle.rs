@@ -1,13 +1,12 @@
-//! Connections to backends that rest between two requests of HTTP.
+//! Idle HTTP/1.1 keep-alive connections to backends.
 //!
-//! Each worker thread has a store of its own, without a lock: a socket belongs to the runtime of its
-//! thread. A connection is found again by the backend *of its pool*. A reload that changes the pool
-//! makes new ones, so that a connection made with other TLS settings is never used.
+//! Each worker has its own store and needs no lock, because a socket belongs to its thread's
+//! runtime. Connections are keyed by the pool's backend object. A reload that changes the pool
+//! creates new objects, so a connection with outdated TLS settings is never reused.
 //!
-//! A resting connection has no place at its backend: it counts neither as load nor against
-//! `max_connections`, which for HTTP is the number of requests at once. Where there is such a cap,
-//! the connections in use and those at rest on this node are still never more than it, see
-//! [`super::capped_idle`].
+//! An idle connection holds no slot. It counts neither as load nor against `max_connections`, which
+//! for HTTP limits concurrent requests. Active and idle connections on this node together still
+//! stay within that limit; see [`super::capped_idle`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,27 +16,26 @@ use super::backend::{BackendCounters, Lease, PoolBackend};
 use super::capped_idle::CappedIdle;
 use crate::net::MaybeTlsStream;
 
-/// How many connections rest, and how long.
+/// Limits on the number and lifetime of idle connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct IdleLimits {
-    /// To one backend, on one thread.
+    /// Maximum per backend and thread.
     pub(crate) per_backend: usize,
-    /// To all backends, on one thread.
+    /// Maximum per thread.
     pub(crate) total: usize,
-    /// Longest rest.
+    /// Maximum idle time.
     pub(crate) timeout: Duration,
 }
 
 impl Default for IdleLimits {
-    /// No more connections can rest than there were requests at once, so the counts only bound what
-    /// a burst leaves behind, for as long as the timeout; a lower one would close and make
-    /// connections all the time under a load just above it. A few clients of HTTP/2 are enough for
-    /// hundreds of requests at once.
+    /// There are never more idle connections than there were concurrent requests, so the counts
+    /// only bound what a burst leaves behind until the timeout. Lower counts would cause constant
+    /// reconnects under a load just above them, and a few HTTP/2 clients can send hundreds of
+    /// concurrent requests.
     ///
-    /// The timeout is below the 5 seconds after which Node.js, Apache and uvicorn close a connection
-    /// themselves (nginx has 75, many others 60): a request that is sent at that very moment is
-    /// lost, and one that changes something cannot be sent again. A new connection every few seconds
-    /// costs next to nothing.
+    /// The timeout is below the 5 s after which Node.js, Apache and uvicorn close a connection
+    /// (nginx uses 75 s, many others 60 s). A request sent at that moment is lost, and cannot be
+    /// retried unless it is idempotent. Reconnecting every few seconds costs very little.
     fn default() -> Self {
         IdleLimits { per_backend: 1024, total: 2048, timeout: Duration::from_secs(4) }
     }
@@ -47,7 +45,7 @@ impl Default for IdleLimits {
 #[derive(Debug, Default)]
 pub(crate) struct IdleConnections {
     limits: IdleLimits,
-    /// By the backend's place in memory, which is its own for as long as it is held here.
+    /// Keyed by the backend's pointer, which is unique while the entry holds a reference.
     by_backend: BTreeMap<usize, IdleBackend>,
     total: usize,
 }
@@ -55,7 +53,7 @@ pub(crate) struct IdleConnections {
 #[derive(Debug)]
 struct IdleBackend {
     backend: Arc<PoolBackend>,
-    /// The latest last.
+    /// The most recently used connection is last.
     connections: Vec<IdleConnection>,
 }
 
@@ -68,26 +66,26 @@ struct IdleConnection {
 #[derive(Debug)]
 pub(super) enum IdleStream {
     Uncapped(MaybeTlsStream),
-    /// Other threads may end it.
+    /// Other threads may close it.
     Capped(Arc<MaybeTlsStream>),
 }
 
 impl IdleConnections {
-    /// None yet.
     pub(crate) fn new(limits: IdleLimits) -> Self {
         IdleConnections { limits, ..IdleConnections::default() }
     }
 
-    /// Connections that rest.
+    /// The number of idle connections.
     pub(crate) fn len(&self) -> usize {
         self.total
     }
 
-    /// The connection to the backend of `lease` that has rested least, if there is one that is alive
-    /// and silent: bytes that nobody asked for would be taken for the next answer.
+    /// Takes the most recently used connection to the backend of `lease` that is open and has no
+    /// unread data. Unsolicited bytes would be mistaken for the next response.
     ///
-    /// What the runtime saw of it is as new as the event that brought the request, and mostly
-    /// enough. `ask_kernel` is for a request that must not be lost, and costs a system call.
+    /// The runtime's readiness state is as recent as the event that delivered the request, which is
+    /// usually enough. `ask_kernel` spends a system call to be sure, for a request that cannot be
+    /// retried.
     pub(crate) fn take(
         &mut self,
         lease: &Lease,
@@ -107,10 +105,12 @@ impl IdleConnections {
         None
     }
 
-    /// Gives the place of `lease` back, and lets its connection rest. An answer must have ended on
-    /// it, with nothing behind, and both sides must want to go on. It is closed instead when there
-    /// is no room, when the backend is not used any more, and when it began with a PROXY header, by
-    /// which the backend takes it for one client's. `rest`: seconds for which the backend leaves it open.
+    /// Stores `stream` as idle and releases `lease`. The response must be complete with no bytes
+    /// after it, and both sides must allow keep-alive. `rest` is the number of seconds for
+    /// which the backend keeps the connection open.
+    ///
+    /// The connection is closed instead if the store is full, the backend is no longer in use, or
+    /// it started with a PROXY header and thus belongs to one client.
     pub(crate) fn put(&mut self, lease: Lease, stream: MaybeTlsStream, now: Instant, rest: u8) {
         let backend = lease.backend();
         if self.total >= self.limits.total || !backend.keeps_idle() || rest == 0 {
@@ -127,17 +127,16 @@ impl IdleConnections {
         let until = now + self.limits.timeout.min(Duration::from_secs(rest.into()));
         idle.connections.push(IdleConnection { stream, until });
         self.total += 1;
-        // The place goes back last: who gets it may be about to look for this very connection.
+        // Release the slot last, because the next request may look for this very connection.
         drop(lease);
     }
 
-    /// Closes what has rested too long, and what rests at backends that are not used any more: gone
-    /// from the pool, drained, down, or of a pool that was replaced. To be called every second or
-    /// so while any connection rests.
+    /// Closes expired connections, and those to backends that are removed, drained, down or part of
+    /// a replaced pool. Call about once per second while any connection is idle.
     pub(crate) fn prune(&mut self, now: Instant) {
         self.by_backend.retain(|_, IdleBackend { backend, connections }| {
             if backend.shared_cap.is_some() {
-                // Other nodes may have taken the places that this one's connections rest on.
+                // Other nodes may have taken the slots that these connections occupy.
                 backend.make_room();
             }
             let used = backend.keeps_idle();

@@ -1,6 +1,6 @@
-//! The shared state of a pool. Whatever happens to its backends changes [`PoolState`] under one
-//! lock, and comes out as one published [`BackendSet`]. The lock is never held across an await, and
-//! a dial that goes well does not take it.
+//! The shared state of a pool. Every change to its backends updates [`PoolState`] under one lock
+//! and is published as a new [`BackendSet`]. The lock is never held across an await, and a
+//! successful dial does not take it.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -34,18 +34,18 @@ mod dns;
 
 pub(super) use circuits::{ProbeRequest, StartedProbe};
 
-/// Requests that fail in a row between two attempts to eject a backend that could not be ejected: a
-/// storm of them must not make the workers wait for each other at the pool's lock.
+/// If a backend could not be ejected, the next attempt follows after this many further failures.
+/// This keeps a storm of failures from making workers contend for the pool's lock.
 const EJECTION_RETRY: u32 = 64;
 
-/// What `log.level` knows the events of this file by.
+/// The log target, which `log.level` filters can name.
 const LOG: &str = "tidegate::upstream::core";
 
-/// Counters by address, for as long as they are used: a cap holds over reloads and over names that
-/// leave an address and come back.
+/// The counters of each address that is still referenced. They keep connection limits accurate
+/// across reloads and DNS changes.
 pub(super) type CountersByAddress = Arc<Mutex<HashMap<SocketAddr, Weak<BackendCounters>>>>;
 
-/// What a pool's dials and tasks share.
+/// The state that a pool's dials and background tasks share.
 pub(super) struct PoolInner {
     pub(super) plan: PoolPlan,
     pub(super) deps: PoolDeps,
@@ -53,19 +53,19 @@ pub(super) struct PoolInner {
     pub(super) counters_by_address: CountersByAddress,
     pub(super) state: Mutex<PoolState>,
     pub(super) publisher: Publisher<BackendSet>,
-    /// All backends had their first check, and all names were resolved or failed to be.
+    /// True once every backend has had its first check and every name its first lookup.
     pub(super) ready: watch::Sender<bool>,
-    /// It is time for some backend's probe, which a request is to be.
+    /// Some backend is waiting for a probe request.
     pub(super) probe_due: AtomicBool,
-    /// Backends with an open circuit.
+    /// The number of backends with an open circuit.
     pub(super) open_circuits: AtomicU32,
-    /// Meanwhile a request has come that may be sent again, since the keeper last looked.
+    /// A retryable request has arrived since the last maintenance tick.
     pub(super) repeatable_came: AtomicBool,
-    /// Requests at once.
+    /// The limit on concurrent requests.
     pub(super) request_cap: Option<RequestCap>,
-    /// Something has begun that changes with time.
+    /// Notified when a timer such as an ejection or a slow start begins.
     pub(super) wake_keeper: Notify,
-    /// Notified when live sessions were cut, so that their tasks are woken.
+    /// Notified when open sessions are cut, so that their tasks can be woken.
     pub(super) cut: OnceLock<Arc<Notify>>,
     pub(super) seed: u64,
     /// Runs the health checks and DNS lookups.
@@ -86,8 +86,8 @@ impl PoolInner {
         let (good, message) = match found {
             ProbeResult::Good(message) => (true, message),
             ProbeResult::Bad(message) => (false, message),
-            // Counts neither as a success nor as a failure: a node that runs out of descriptors
-            // must not call its backends down, nor report that to its peers.
+            // Neither a success nor a failure: a node that runs out of file descriptors must not
+            // mark its backends down or report them as down to its peers.
             ProbeResult::Inconclusive(message) => return entry.health.last_check = message,
         };
         let checked = entry.health.tracker.record_check(good, took, &self.plan.check, now);
@@ -100,12 +100,12 @@ impl PoolInner {
         entry.health.last_check = message;
         self.refresh(&mut state, now, false);
         if checked.transition.is_some() {
-            // A slow start may have begun, whose steps are the keeper's.
+            // A slow start may have begun, and the maintenance task advances it.
             self.wake_keeper.notify_one();
         }
     }
 
-    /// A verdict has changed, by own checks or by the peers' votes.
+    /// Applies a change of verdict, caused by local checks or by the peers' votes.
     fn apply_transition(
         &self,
         entry: &mut BackendEntry,
@@ -117,15 +117,15 @@ impl PoolInner {
         if verdict == Verdict::Up && (!first || entry.health.late) {
             entry.health.slow_start.begin(now);
         }
-        // The checks have seen the backend go and come back: what it was ejected for is over, and
-        // after a restart it need not sit out the rest of its ejection.
+        // The backend went down and came back, probably by restarting. The cause of its ejection is
+        // gone, so the ejection ends early.
         if verdict == Verdict::Up && !first {
             entry.health.ejection.cancel(now);
             entry.hasten_probe(now);
         }
         let (rule, name) = (&self.plan.rule, &entry.backend.name);
         let (address, state) = (entry.address(), verdict.label());
-        // That a new backend is up is no event.
+        // A new backend coming up is not an event.
         if verdict == Verdict::Down || !first {
             let kind = match verdict {
                 Verdict::Up => EventKind::BackendUp,
@@ -146,14 +146,14 @@ impl PoolInner {
         }
     }
 
-    /// Tells operators what became of a backend.
+    /// Publishes an event about a backend.
     pub(super) fn tell(&self, kind: EventKind, address: SocketAddr, what: &str) {
         let rule = &self.plan.rule;
         let text = format!("backend {address} of {rule} {what}");
         self.deps.events.tell(kind, format_args!("{rule}/{address}"), text);
     }
 
-    /// Ends the live sessions of a backend.
+    /// Closes the open sessions of a backend.
     pub(super) fn cut_sessions(&self, counters: &BackendCounters, reason: CutReason, now: Instant) {
         let connections = counters.active();
         counters.cuts.cut(reason, now);
@@ -172,7 +172,7 @@ impl PoolInner {
         state.find(address).is_some_and(|entry| entry.health.tracker.delegated())
     }
 
-    /// A connect failed to a backend that other nodes check: this node checks it as well.
+    /// Starts checking a delegated backend locally, after a connect to it has failed.
     pub(super) fn take_over_checks(&self, counters: &BackendCounters, now: Instant) {
         let mut state = self.state.lock();
         let Some(entry) = state.find(counters.address) else { return };
@@ -182,7 +182,7 @@ impl PoolInner {
         }
     }
 
-    /// Ejects a backend, when it may be, after connects or requests that failed `in_a_row`.
+    /// Ejects a backend after `in_a_row` consecutive failures, if the outlier settings allow it.
     pub(super) fn eject_failing(
         &self,
         counters: &BackendCounters,
@@ -219,7 +219,7 @@ impl PoolInner {
         self.wake_keeper.notify_one();
     }
 
-    /// Applies what comes by time alone; returns when to call this again.
+    /// Applies expired timers and returns when the next one is due.
     pub(super) fn tick(&self, now: Instant) -> Option<Instant> {
         let mut state = self.state.lock();
         for entry in state.backends_mut() {
@@ -245,7 +245,7 @@ impl PoolInner {
         if self.plan.check.kind.is_none() {
             return;
         }
-        // Called outside the lock: these are methods of a trait object.
+        // Call the vote source outside the lock, because its implementation is arbitrary.
         let sharing = self.deps.peers.check_sharing();
         let keys: Vec<BackendKey> =
             self.state.lock().backends().map(|entry| entry.verdict.key().clone()).collect();
@@ -279,13 +279,13 @@ impl PoolInner {
         self.refresh(&mut state, now, false);
     }
 
-    /// Publishes a new backend set when anything in it has changed.
+    /// Publishes a new backend set if anything in it has changed.
     pub(super) fn refresh(&self, state: &mut PoolState, now: Instant, backends_changed: bool) {
         if state.closed {
             return;
         }
         if state.is_ready(&self.plan) {
-            // Stays true: a backend that comes later is checked before it is used anyway.
+            // Readiness never reverts. A backend that is added later is checked before use anyway.
             self.ready.send_if_modified(|ready| !std::mem::replace(ready, true));
         }
         let eligibility = state.eligibility(&self.plan, now);
@@ -319,11 +319,11 @@ impl PoolInner {
             }
         }
         self.publisher.publish(set);
-        // A backend that came up has places for the connections in the queue.
+        // A backend that came up has slots for queued connections.
         self.queue.set_changed();
     }
 
-    /// Ends all tasks and drops the verdicts. The last backend set stays for dials under way.
+    /// Stops all tasks and drops the verdicts. The last backend set remains for dials in flight.
     pub(super) fn close(&self) {
         let removed = {
             let mut state = self.state.lock();
@@ -331,7 +331,7 @@ impl PoolInner {
             self.publisher.current().mark_unused();
             (std::mem::take(&mut state.listed), std::mem::take(&mut state.dns_tasks))
         };
-        // Outside the lock: the last drop of a verdict entry removes the verdict from the register.
+        // Drop outside the lock: the last reference to a verdict entry removes it from the table.
         drop(removed);
     }
 }

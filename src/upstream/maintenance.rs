@@ -1,4 +1,4 @@
-//! The task that keeps a pool up to date with time and with the peers, on the control runtime.
+//! The task that applies a pool's timers and its peers' votes, on the control runtime.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,7 +10,7 @@ use tokio::time::sleep_until;
 /// How often the peers' votes are read.
 const VOTES_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Ends ejections, raises weights in slow starts, and reads the peers' votes.
+/// Ends ejections, advances slow starts, evaluates circuits and reads the peers' votes.
 pub(super) async fn run(inner: Arc<PoolInner>) {
     let alone = inner.deps.peers.alone();
     loop {

@@ -1,4 +1,4 @@
-//! Upstream: pools of backends, leases, connecting, checking, resolving.
+//! Backend pools: discovery, health checks, selection and connections.
 //!
 //! ```text
 //! checker, resolver, keeper (control runtime) ─→ PoolState ──→ BackendSet ─┐ published whole
@@ -6,22 +6,23 @@
 //! client → Pool::dial (any worker) → Selection (order, queue) → connect → Dialed { stream, lease }
 //! ```
 //!
-//! A dial reads the last published set and takes a place by one atomic; it takes a lock only when
-//! it has to queue, or when a connect failed to a backend that other nodes check, or so often that
-//! the backend is ejected.
+//! A dial reads the last published set and takes a slot with one atomic operation. It takes a lock
+//! only to queue, to take over a delegated health check after a failed connect, or to eject a
+//! backend.
 //!
-//! Where a circuit breaker is, results of requests open and close the circuit of a backend
-//! (`circuits`), and the first request after its time is the probe (`probe`).
+//! Backends come from sources such as the configuration, DNS and the admin API (`source`). With a
+//! circuit breaker, request results open and close each backend's circuit (`inner::circuits`), and
+//! an ordinary request serves as the probe (`probe`).
 //!
-//! A request of HTTP may find a connection that was made before:
+//! An HTTP request can reuse an existing connection:
 //!
 //! ```text
 //! Pool::reach ─→ Selection ─→ Lease ─→ WorkerConnections::find, else connect ─→ Reached ─→ exchange
 //!                                                 next backend ── Lease::report ── put ──────┘
 //! ```
 //!
-//! Where backends speak HTTP/2, it takes a stream of a connection that many share (`shared`).
-//! Connections that have carried NTLM or Negotiate stay with their client (`private`).
+//! With HTTP/2 backends, a request takes a stream of a shared connection (`shared`). Connections
+//! that have carried NTLM or Negotiate stay with their client (`private`).
 
 mod backend;
 mod backend_set;

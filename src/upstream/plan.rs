@@ -1,4 +1,4 @@
-//! A rule's backends and how they are used, as configured.
+//! The validated configuration of a backend pool.
 
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
@@ -12,64 +12,63 @@ use crate::net::HeaderVersion;
 use crate::net::tls::OriginatePlan;
 use crate::traffic::Rates;
 
-/// [`PoolPlan::panic_threshold`] of a rule that sets none, in percent. None: where a check says which
-/// node of a database leads, most of them fail it, and must get nothing all the same.
+/// The default [`PoolPlan::panic_threshold`], in percent. It is off because a check that finds a
+/// database's leader fails on most nodes, and these must still receive no traffic.
 pub(crate) const PANIC_THRESHOLD: f32 = 0.0;
-/// [`PoolPlan::connect_timeout`] of a rule that sets none.
+/// The default [`PoolPlan::connect_timeout`].
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// [`PoolPlan::connect_attempts`] of a rule that sets none.
+/// The default [`PoolPlan::connect_attempts`].
 pub(crate) const CONNECT_ATTEMPTS: u32 = 3;
 
 /// A rule's backends and how they are used.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PoolPlan {
-    /// The rule.
+    /// The name of the rule or route.
     pub rule: RuleName,
-    /// As configured, in order; names resolve to any number of addresses.
+    /// The configured backends, in order. A host name can resolve to any number of addresses.
     pub backends: Vec<BackendPlan>,
-    /// How a backend is chosen.
+    /// The load balancing algorithm.
     pub policy: Policy,
-    /// Active checks.
+    /// Active health checks.
     pub check: CheckPlan,
-    /// What becomes of a node's live connections to a backend that its checks find down.
+    /// What happens to open connections when health checks mark their backend down.
     pub on_down: OnDown,
-    /// Passive ejection.
+    /// Outlier ejection.
     pub outlier: OutlierPlan,
-    /// For requests of HTTP; where it opens circuits, it does that in place of ejections.
+    /// The circuit breaker for HTTP requests. If it opens circuits, it replaces outlier ejection.
     pub breaker: Option<BreakerPlan>,
-    /// Below this healthy share all backends are used; 0 switches it off.
+    /// If the healthy share falls below this, all backends are used. 0 disables panic mode.
     pub panic_threshold: Ratio,
-    /// A backend that comes up gets its weight over this long.
+    /// The time over which a recovered or new backend ramps up to its full weight.
     pub slow_start: Duration,
-    /// One connect attempt.
+    /// The timeout of one connection attempt.
     pub connect_timeout: Duration,
-    /// Backends tried for one connection.
+    /// Maximum number of backends tried for one connection.
     pub connect_attempts: u32,
-    /// Connections per backend at once.
+    /// Maximum number of concurrent connections per backend.
     pub connection_limit: Option<NonZeroU32>,
-    /// That limit is the most, and goes below it as latency says.
+    /// Treat the connection limit as a ceiling, and lower it when latency rises.
     pub adaptive: bool,
-    /// The rule's id, when caps on backends are over all nodes together; `None`: each node has its
-    /// own.
+    /// The rule's ID if connection limits are cluster-wide; `None` if they apply per node.
     pub shared_caps: Option<LimitId>,
-    /// Waiting for a full backend.
+    /// The queue for clients that find all backends full.
     pub queue: QueuePlan,
     /// Bandwidth per backend.
     pub bandwidth: Rates,
-    /// The rule's id, when all nodes share that bandwidth.
+    /// The rule's ID if the bandwidth limit is cluster-wide.
     pub shared_bandwidth: Option<LimitId>,
-    /// TLS towards backends that are added later by command; `None`: none.
+    /// TLS for backends that are added at run time; `None` means plaintext.
     pub tls: Option<Arc<OriginatePlan>>,
-    /// The PROXY header that connections begin with.
+    /// The version of the PROXY header sent to backends, if any.
     pub send_proxy: Option<HeaderVersion>,
-    /// What requests of HTTP go to backends by.
+    /// The HTTP version used toward backends.
     pub protocol: BackendProtocol,
-    /// `tcp:` options for the connections made.
+    /// Socket options for backend connections.
     pub tcp: crate::net::TcpOptions,
 }
 
 impl PoolPlan {
-    /// No backend yet, and the defaults of a rule for the rest.
+    /// A plan with default settings and no backends.
     pub fn new(rule: impl Into<RuleName>) -> Self {
         PoolPlan {
             rule: rule.into(),
@@ -97,7 +96,7 @@ impl PoolPlan {
     }
 }
 
-/// The version of HTTP that backends are spoken to by.
+/// The HTTP version used toward backends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum BackendProtocol {
     /// HTTP/1.1: each connection carries one request at a time.
@@ -105,12 +104,12 @@ pub enum BackendProtocol {
     Http1,
     /// HTTP/2: a few connections carry all requests.
     Http2,
-    /// What a backend chooses in the handshake of TLS; without TLS, HTTP/1.1.
+    /// Negotiated by ALPN; HTTP/1.1 without TLS.
     Auto,
 }
 
 impl BackendProtocol {
-    /// What is offered in a handshake of TLS.
+    /// The ALPN protocols to offer.
     pub(crate) fn offered(self) -> &'static [&'static [u8]] {
         match self {
             BackendProtocol::Http1 => &[],
@@ -119,7 +118,7 @@ impl BackendProtocol {
         }
     }
 
-    /// What is spoken where there may be a session of TLS, in which `chosen` was chosen.
+    /// The protocol to use. `chosen` is `None` without TLS, and otherwise the ALPN result.
     pub(crate) fn agreed(self, chosen: Option<Option<&[u8]>>) -> BackendProtocol {
         match (self, chosen) {
             (BackendProtocol::Auto, Some(Some(b"h2"))) => BackendProtocol::Http2,
@@ -129,10 +128,10 @@ impl BackendProtocol {
     }
 }
 
-/// What becomes of live connections to a backend that goes down.
+/// What happens to open connections when their backend goes down.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnDown {
-    /// They go on.
+    /// They stay open.
     #[default]
     Keep,
     /// They are reset.
@@ -142,22 +141,22 @@ pub enum OnDown {
 /// One configured backend.
 #[derive(Clone, Debug, PartialEq)]
 pub struct BackendPlan {
-    /// Address or name.
+    /// An IP address or host name, with a port.
     pub address: Endpoint,
-    /// Share of the traffic, 0 takes none.
+    /// Relative share of the traffic; 0 receives none.
     pub weight: u32,
-    /// Used only when no other backend can be.
+    /// Used only if no primary backend is usable.
     pub backup: bool,
-    /// Own cap, wins over the pool's.
+    /// Overrides the pool's connection limit.
     pub max_connections: Option<NonZeroU32>,
-    /// TLS towards it; `None`: none.
+    /// TLS toward the backend; `None` means plaintext.
     pub tls: Option<Arc<OriginatePlan>>,
-    /// Reached only by a route: not among the rule's own backends.
+    /// Reachable only through a TLS route, and not one of the rule's default backends.
     pub routed: bool,
 }
 
 impl BackendPlan {
-    /// Weight 1, uncapped, without TLS.
+    /// A backend with weight 1, no connection limit and no TLS.
     pub fn new(address: impl Into<Endpoint>) -> Self {
         BackendPlan {
             address: address.into(),
@@ -182,11 +181,11 @@ impl From<SocketAddr> for BackendPlan {
     }
 }
 
-/// A bounded wait for a place at a full backend.
+/// The queue for clients that find all backends full.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct QueuePlan {
-    /// Connections that may wait at once; 0: none.
+    /// Maximum number of queued connections; 0 disables the queue.
     pub size: u32,
-    /// Longest wait.
+    /// Maximum time in the queue.
     pub timeout: Duration,
 }

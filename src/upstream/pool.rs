@@ -1,4 +1,4 @@
-//! A pool as its users see it: started, drained, shown and closed; [`super::dial`] adds connecting.
+//! The pool's lifecycle: start, update, drain, status and close. [`super::dial`] adds connecting.
 
 use std::collections::HashSet;
 use std::fmt;
@@ -29,20 +29,20 @@ use crate::balance::PickSeed;
 use crate::base::{Endpoint, View, publish_and_view, spawn_supervised, time};
 use crate::traffic::{PermitStore, RetryBudget};
 
-/// A check that runs into its timeout has its result a moment later.
+/// Extra time for a timed-out check to deliver its result.
 const GRACE: Duration = Duration::from_millis(100);
 
-/// A rule's backends, shared by all workers. Its tasks run on the runtime it was started on, until
-/// it is closed or dropped. They hold the shared state, and that state holds them: closing the pool
-/// breaks the cycle.
+/// A rule's backends, shared by all workers. Its tasks run on the runtime on which it was started,
+/// until it is closed or dropped. The tasks and the shared state reference each other, and closing
+/// the pool breaks that cycle.
 pub struct Pool {
     inner: Arc<PoolInner>,
     view: View<BackendSet>,
-    /// Counts dials; the only position that all workers share.
+    /// The round-robin position, which all workers share.
     dials: AtomicU64,
-    /// Counts dials with a filter, for what is random in them.
+    /// Counts filtered dials, to seed their random choices.
     filtered_dials: AtomicU64,
-    /// Goes over to the pool that replaces this one.
+    /// Inherited by the replacement pool.
     retries: Arc<RetryBudget>,
     generation: u64,
     /// Another pool was started to replace this one.
@@ -52,10 +52,11 @@ pub struct Pool {
 }
 
 impl Pool {
-    /// Starts a pool on the current tokio runtime. From `previous`, backends that stay keep their
-    /// health, counts, pacers and queue; that pool goes on until it is closed, so that a reload
-    /// that fails has nothing to undo. What is random follows from `seed`, and its upper 32 bits say
-    /// at which place round robin begins.
+    /// Starts a pool on the current Tokio runtime.
+    ///
+    /// Backends that `previous` also has keep their health, counters, bandwidth limits and queue.
+    /// `previous` keeps running until it is closed, so a failed reload has nothing to undo. `seed`
+    /// determines all random choices, and its upper 32 bits are the initial round-robin position.
     ///
     /// # Panics
     /// Outside a tokio runtime.
@@ -114,7 +115,7 @@ impl Pool {
         })
     }
 
-    /// What the pool was started with.
+    /// The plan that the pool was started with. It does not include backends from other sources.
     pub fn plan(&self) -> &PoolPlan {
         &self.inner.plan
     }
@@ -128,24 +129,22 @@ impl Pool {
         self.inner.update(source, backends);
     }
 
-    /// What it grants to requests that have failed.
     pub(crate) fn retry_budget(&self) -> &RetryBudget {
         &self.retries
     }
 
-    /// Waits until every backend had its first check and every name was resolved or failed to be,
-    /// but no longer after the start than one check may take: waiting for several pools in turn
-    /// takes no longer than for one.
+    /// Waits until every backend has had its first check and every name its first lookup. The wait
+    /// ends at most one check timeout after the pool started, so waiting for several pools in turn
+    /// takes no longer than waiting for one.
     pub async fn first_checks(&self) {
         let mut ready = self.inner.ready.subscribe();
         let latest = self.began + self.plan().check.timeout + GRACE;
-        // Both results end the wait: it is too late, or all are ready. The sender lives as long as
-        // this.
+        // Both readiness and the timeout end the wait. The sender lives as long as the pool.
         let _ = tokio::time::timeout_at(latest.into(), ready.wait_for(|ready| *ready)).await;
     }
 
-    /// Drains exactly `drained` (names as configured, or single addresses) from now on: they take
-    /// no new connections; live ones go on, and so do checks.
+    /// Replaces the set of drained backends, given as configured names or single addresses. They
+    /// receive no new connections; open connections and health checks continue.
     pub fn drain(&self, drained: HashSet<Endpoint>) {
         let mut state = self.inner.state.lock();
         if state.drained != drained {
@@ -154,8 +153,8 @@ impl Pool {
         }
     }
 
-    /// Has exactly `dismissed`, where they are drained, lose the clients that cookies bind to them:
-    /// others that are drained keep theirs.
+    /// Replaces the set of backends that also lose their sticky clients while they are drained.
+    /// Other drained backends keep theirs.
     pub fn dismiss_clients(&self, dismissed: HashSet<Endpoint>) {
         let mut state = self.inner.state.lock();
         if state.dismissed != dismissed {
@@ -164,7 +163,7 @@ impl Pool {
         }
     }
 
-    /// Ends the live connections of a drained backend: a name as configured, or a single address.
+    /// Closes the open connections of a drained backend, given as a configured name or an address.
     pub fn cut_drained(&self, backend: &Endpoint) {
         let state = self.inner.state.lock();
         let meant = |entry: &&BackendEntry| {
@@ -175,13 +174,14 @@ impl Pool {
         }
     }
 
-    /// Has `wake` notified whenever live connections are to end, because their backend went down or
-    /// was drained: what carries them finds out when it is polled. Only the first call counts.
+    /// Registers `wake` to be notified when open connections must close because their backend went
+    /// down or was drained. Their tasks notice this on their next poll. Only the first call has an
+    /// effect.
     pub fn wake_on_cut(&self, wake: Arc<Notify>) {
         let _ = self.inner.cut.set(wake);
     }
 
-    /// Every backend by its name and address; one whose name has no address is there without one.
+    /// The name and address of every backend. An unresolved name has the unspecified address.
     pub fn members(&self) -> Vec<(Endpoint, SocketAddr)> {
         let set = self.view().load();
         let backends = &set.inputs().backends;
@@ -191,7 +191,7 @@ impl Pool {
         named.chain(unresolved.map(|name| (name.clone(), unspecified(name.port)))).collect()
     }
 
-    /// The present state of the pool and its backends.
+    /// The current state of the pool and its backends.
     pub fn snapshot(&self) -> PoolStatus {
         let now = time::now();
         let mut status = self.inner.state.lock().status(&self.inner.plan, now);
@@ -203,15 +203,17 @@ impl Pool {
         status
     }
 
-    /// Seconds after which a client that found all backends full is to come again.
+    /// The `Retry-After` value, in seconds, for a client that found all backends full.
     pub(crate) fn retry_after(&self) -> u32 {
         self.queue().retry_after()
     }
 
-    /// Ends checks, name resolution and votes: another pool has taken over (and was started with
-    /// this one as its `previous` before), though connections begun with this one may hold it for
-    /// days. Dials under way go on by the last backend set, but a rule's connections in the queue
-    /// go over to the other pool, whose places they can use.
+    /// Stops health checks, DNS lookups and vote processing. Call this once a replacement has been
+    /// started with this pool as `previous`, because open connections may keep the pool alive for
+    /// days.
+    ///
+    /// Dials in flight continue with the last backend set. A rule's queued connections move to the
+    /// replacement pool.
     pub fn close(&self) {
         self.inner.close();
         self.keeper.lock().take();
@@ -230,7 +232,8 @@ impl Pool {
         &self.inner
     }
 
-    /// Whether some backend may answer a request: not all are down, ejected, drained or without weight.
+    /// Whether any backend could serve a request: not all are down, ejected, drained or at weight
+    /// 0.
     pub(crate) fn has_hope(&self) -> bool {
         self.view.load().has_hope()
     }
@@ -240,17 +243,17 @@ impl Pool {
         self.view.load().order().last_resort
     }
 
-    /// Whether a request may be the probe of some backend.
+    /// Whether some backend is waiting for a probe request.
     pub(super) fn is_probe_due(&self) -> bool {
         self.inner.probe_due.load(Ordering::Relaxed)
     }
 
-    /// Whether there are as many requests as there may be.
+    /// Whether the circuit breaker's `max_requests` is reached.
     pub(super) fn has_max_requests(&self) -> bool {
         self.inner.request_cap.as_ref().is_some_and(|cap| cap.is_reached())
     }
 
-    /// A request has come that may be sent again: a probe may wait for the next one.
+    /// Records that a retryable request has arrived, so that probes can wait for the next one.
     pub(super) fn note_repeatable(&self) {
         let inner = &self.inner;
         if self.has_open_circuit() && !inner.repeatable_came.load(Ordering::Relaxed) {
@@ -258,7 +261,7 @@ impl Pool {
         }
     }
 
-    /// Whether a backend is left out because its circuit is open.
+    /// Whether any backend is excluded by an open circuit.
     pub(super) fn has_open_circuit(&self) -> bool {
         self.inner.open_circuits.load(Ordering::Relaxed) > 0
     }
@@ -283,13 +286,13 @@ impl Pool {
         PickSeed::new(self.inner.seed, self.dials.fetch_add(1, Ordering::Relaxed), client)
     }
 
-    /// The seed of a choice among backends that are not known yet; see [`Pool::pick_among`].
+    /// The seed for a selection whose subset is not known yet; see [`Pool::pick_among`].
     pub(super) fn filtered_pick(&self, client: u64) -> PickSeed {
         PickSeed::new(!self.inner.seed, self.filtered_dials.fetch_add(1, Ordering::Relaxed), client)
     }
 
-    /// `pick` with its number among the dials to `subset`. The count of other dials is left alone, or
-    /// their round robin would not be exact any more.
+    /// Gives `pick` the next round-robin position of `subset`. The pool-wide position does not
+    /// advance, so that round robin stays exact for other clients.
     pub(super) fn pick_among(&self, subset: &Subset, pick: PickSeed) -> PickSeed {
         match subset.next_dial() {
             Some(number) => PickSeed { number, ..pick },
@@ -297,7 +300,7 @@ impl Pool {
         }
     }
 
-    /// Counts a failed connect against a backend; not for lack of this node's own resources.
+    /// Counts a failed connect against a backend. Do not call it if this node ran out of resources.
     pub(super) fn connect_failed(&self, counters: &BackendCounters, fault: &DialError) {
         let in_a_row = counters.connect_failed();
         tracing::debug!(rule = %self.plan().rule, address = %counters.address, %fault, "connect failed");

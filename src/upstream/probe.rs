@@ -1,8 +1,8 @@
-//! The probe of a backend whose circuit is open: one request, which has the right to be sent there.
+//! A circuit breaker probe: one request sent to a backend whose circuit is open.
 //!
-//! In a cluster the right is a permit under a cap of one, so that at most one probe at a time reaches the
-//! backend, whatever becomes of datagrams and nodes. A request that finds a probe due asks for it;
-//! so a node without requests never holds it for long.
+//! In a cluster, a probe needs a permit under a limit of one. At most one probe at a time then
+//! reaches the backend, even if datagrams are lost or nodes fail. Only a request that finds a probe
+//! due acquires the permit, so a node without traffic never holds it for long.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -16,12 +16,12 @@ use super::probe_permit::ProbeRight;
 use crate::base::time;
 use crate::traffic::{OwnerReply, PermitStore, SharedCap};
 
-/// Longest time that a request waits for the right to probe, before it goes elsewhere.
+/// How long a request waits for the permit before it uses another backend.
 const PATIENCE: Duration = Duration::from_millis(250);
-/// Requests for one permit: another node may be quicker to take what was granted.
+/// Attempts to acquire the permit. Another node may take a granted permit first.
 const TRIES: usize = 3;
 
-/// A probe under way. Dropped without a result, it says nothing about the backend.
+/// A probe in flight. Dropping it without a result does not count for or against the backend.
 #[derive(Debug)]
 pub(super) struct Probe {
     pool: Weak<PoolInner>,
@@ -42,7 +42,7 @@ impl Probe {
         Probe { pool, counters, number, open_for, ended }
     }
 
-    /// `None`: nobody knows. Only the first call counts.
+    /// Ends the probe; `None` means that there was no result. Only the first call counts.
     fn end(&self, good: Option<bool>) {
         if self.ended.swap(true, Ordering::Relaxed) {
             return;
@@ -57,7 +57,7 @@ impl Probe {
         }
     }
 
-    /// The right was not to be had.
+    /// Reschedules the probe because the permit was not available.
     pub(super) fn postpone(&self) {
         if !self.ended.swap(true, Ordering::Relaxed) {
             let now = time::now();
@@ -68,10 +68,10 @@ impl Probe {
         }
     }
 
-    /// Whether this node may send the probe, after a request to the owner of the right.
+    /// Acquires the permit from its owner. Returns whether this node may send the probe.
     pub(super) async fn acquire_right(&self, permits: &PermitStore, cap: &Arc<SharedCap>) -> bool {
         let until = self.counters.circuit().with(|circuit| circuit.next_probe());
-        // That of a probe that was given up, or has just failed.
+        // Reuse the permit of a probe that was abandoned or has just failed.
         if self.counters.probe_right.lock().take_up(self.number, until) {
             return true;
         }

@@ -1,28 +1,27 @@
-//! The right to probe one backend, as far as this node has it.
+//! This node's hold on the cluster-wide permit to probe one backend.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::traffic::SharedCap;
 
-/// After a probe that failed the right is kept for so long: by then the other nodes know, and wait.
+/// How long the permit is held after a failed probe, so that peers learn of the failure first.
 const KEPT: Duration = Duration::from_secs(1);
-/// Without an owner who could grant it, probes go without the right after so many attempts.
+/// After this many attempts without a reply from the owner, probes are sent without the permit.
 const UNANSWERED: u32 = 5;
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(super) struct ProbeRight {
     permit: Option<Permit>,
-    /// The probe that it is for.
+    /// The number of the probe that holds the permit.
     number: u64,
-    /// Until when it is kept: a probe may tell nothing for long, and others are not to wait for it.
+    /// When the permit expires, so that a stalled probe does not block other nodes.
     until: Option<Instant>,
-    /// Attempts in a row that no owner answered.
+    /// Consecutive attempts without a reply from the owner.
     unanswered: u32,
 }
 
-/// The cluster's one permit for probes of a backend.
+/// Releases the permit on drop.
 #[derive(Debug)]
 struct Permit(Arc<SharedCap>);
 
@@ -33,30 +32,31 @@ impl Drop for Permit {
 }
 
 impl ProbeRight {
-    /// The right to send the probe `number`, by a permit that was acquired under `cap`.
+    /// Takes ownership of a permit that was acquired under `cap` for probe `number`.
     pub(super) fn by(cap: Arc<SharedCap>, number: u64, until: Option<Instant>) -> Self {
         ProbeRight { permit: Some(Permit(cap)), number, until, ..ProbeRight::default() }
     }
 
-    /// Takes the right up again for another probe, if it is still here.
+    /// Assigns the permit to another probe. Returns whether this node still holds it.
     pub(super) fn take_up(&mut self, number: u64, until: Option<Instant>) -> bool {
         (self.number, self.until) = (number, until);
         self.permit.is_some()
     }
 
-    /// No owner has answered; whether the probe goes without the right, as it does at a node alone.
+    /// Records that no owner replied. Returns whether to probe without the permit, as a standalone
+    /// node does.
     pub(super) fn goes_without(&mut self) -> bool {
         self.unanswered += 1;
         self.unanswered >= UNANSWERED
     }
 
-    /// An owner has answered, that another node has the right.
+    /// Records the owner's reply that another node holds the permit.
     pub(super) fn refused(&mut self) {
         self.unanswered = 0;
     }
 
-    /// The probe `number` has ended: gives the right back, a little later when it has `failed`. Another
-    /// one may have it by now.
+    /// Releases the permit when probe `number` ends, after a delay if it `failed`. Does nothing if
+    /// a later probe has taken the permit over.
     pub(super) fn give_back(&mut self, number: u64, failed: bool, now: Instant) {
         match self.permit {
             Some(_) if number != self.number => {}
@@ -65,7 +65,7 @@ impl ProbeRight {
         }
     }
 
-    /// Gives the right back when it was kept long enough; until when it is kept.
+    /// Releases the permit if it has expired. Otherwise returns its expiry time.
     pub(super) fn expire(&mut self, now: Instant) -> Option<Instant> {
         if self.until.is_some_and(|until| until <= now) {
             (self.permit, self.until) = (None, None);

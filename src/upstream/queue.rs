@@ -1,19 +1,16 @@
-//! The queue of connections that wait for a full backend: bounded, first come first served.
+//! The bounded FIFO queue of connections that wait for a full backend.
 //!
-//! A freed place is not announced for any connection to take; it is handed to the one that has
-//! waited longest and may use it. Two counters keep a wake-up from being lost without a lock on the
-//! usual path, and are sequentially consistent for it: a connection that frees a place lowers its
-//! backend's count and then reads `waiting`; one that joins the queue raises `waiting` and then
-//! reads the count. One of the two sees the other.
+//! A released slot is handed directly to the longest waiter that may use it. Two sequentially
+//! consistent counters prevent lost wakeups without a lock on the fast path. A connection that
+//! releases a slot decrements its backend's count and then reads `waiting`. A connection that joins
+//! the queue increments `waiting` and then reads the count. At least one of them sees the other.
 //!
 //! A connection that may use only some backends waits with a [`Subset`] of one backend set, and
-//! gets no place of any other: when the set changes, its dial is woken and finds the subset anew.
-//! That such a connection finds no place does not mean that those behind it, which may use others,
-//! find none.
+//! gets no slot from another set. When the set changes, its dial is woken and recomputes the
+//! subset. Such a connection does not block later ones that may use other backends.
 //!
-//! When another pool replaces the one that a connection waits for, as a reload does and any change
-//! of the backends, the connection is told. It keeps its entry in the queue and dials the new pool
-//! with it, as the present rule has it; the connections behind it wait until it has.
+//! When a reload replaces the pool, each waiter is notified. It keeps its queue entry and dials the
+//! new pool under the current rule. Later waiters are held back until it has done so.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -34,16 +31,16 @@ use crate::balance::PickSeed;
 use crate::base::{View, time};
 use crate::traffic::Turnover;
 
-/// A rule's queue, shared by all its backends, over reloads.
+/// A rule's queue. All its backends share it, and it persists across reloads.
 pub(super) type SharedQueue = Arc<Queue>;
 
 /// See [`SharedQueue`].
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     waiting: AtomicU32,
-    /// A connection in the queue requests permits from the cluster, for all of them.
+    /// One waiter is requesting permits from the cluster on behalf of all.
     requesting: AtomicBool,
-    /// Woken when a backend set has changed.
+    /// Notified when a backend set changes.
     changed: Notify,
     state: Mutex<QueueState>,
 }
@@ -57,66 +54,61 @@ struct QueueState {
     turnover: Turnover,
 }
 
-/// A connection that waits, and for what.
 #[derive(Debug)]
 struct Waiter {
     id: u64,
     since: Instant,
     request: PlaceRequest,
-    /// `None`: its dial knows that the pool was replaced, and is about to request a place of the next.
+    /// `None` while the waiter is moving from a replaced pool to the new one.
     reply: Option<oneshot::Sender<QueueReply>>,
 }
 
-/// What a connection waits for.
+/// The slots that a waiter can accept.
 #[derive(Debug)]
 pub(super) struct PlaceRequest {
-    /// The pool that is dialled; after a reload there can be two.
+    /// The generation of the dialed pool. Two pools can share the queue after a reload.
     pub(super) generation: u64,
     pub(super) view: View<BackendSet>,
     pub(super) pick: PickSeed,
-    /// Backends tried in vain.
+    /// Backends that were already tried.
     pub(super) failed: Box<[SocketAddr]>,
-    /// What may be used, of one backend set; `None`: everything.
+    /// The allowed backends of one backend set; `None` allows all.
     pub(super) subset: Option<Subset>,
-    /// Whether the connection goes over to the pool that replaces this one.
+    /// Whether the waiter moves to a replacement pool.
     pub(super) outlives_pool: bool,
 }
 
-/// The end of a wait.
 #[derive(Debug)]
 pub(super) enum QueueReply {
-    /// A place at a backend.
     Lease(Lease),
-    /// Another pool is to be dialled.
+    /// The waiter must dial the replacement pool.
     PoolReplaced,
 }
 
-/// The queue is as long as it may be.
 #[derive(Debug)]
 pub(super) struct QueueFull {
-    /// Not all connections may use the same backends: that some wait does not mean that there is no
-    /// place.
+    /// Waiters differ in their allowed backends, so a slot may be free although the queue is full.
     pub(super) mixed: bool,
 }
 
-/// A connection's entry in the queue, which is left on drop.
+/// A connection's position in the queue, removed on drop.
 #[derive(Debug)]
 pub(crate) struct QueueEntry {
     queue: SharedQueue,
     id: u64,
     pub(super) since: Instant,
-    /// When the wait ends.
+    /// When the wait times out.
     pub(super) until: Instant,
     reply: oneshot::Receiver<QueueReply>,
 }
 
 impl Queue {
-    /// Connections that wait.
+    /// The number of queued connections.
     pub(super) fn waiting(&self) -> u32 {
         self.waiting.load(Ordering::SeqCst)
     }
 
-    /// Since when the one waits that has waited longest.
+    /// When the longest waiter joined.
     pub(super) fn oldest(&self) -> Option<Instant> {
         if self.waiting() == 0 {
             return None;
@@ -124,8 +116,8 @@ impl Queue {
         self.state.lock().waiters.iter().map(|waiter| waiter.since).min()
     }
 
-    /// Waits from `since` until `until`, behind at most `size` - 1 others. A place that is free
-    /// already is handed over at once.
+    /// Joins the queue from `since` until `until`, if it has fewer than `size` waiters. A slot that
+    /// is already free is handed over immediately.
     pub(super) fn enqueue(
         self: &Arc<Self>,
         size: u32,
@@ -143,7 +135,7 @@ impl Queue {
             state.next_id += 1;
             state.waiters.push_back(Waiter { id, since, request, reply: Some(sender) });
             self.waiting.fetch_add(1, Ordering::SeqCst);
-            // The pool may have been replaced since it was dialled.
+            // The pool may have been replaced since the dial started.
             state.notify_replaced();
             id
         };
@@ -152,33 +144,33 @@ impl Queue {
         Ok(entry)
     }
 
-    /// Seconds after which one who finds no room is to come again.
+    /// The estimated number of seconds until a new client would be served.
     pub(super) fn retry_after(&self) -> u32 {
         let state = self.state.lock();
         state.turnover.seconds_for(state.waiters.len() as u32 + 1, time::now())
     }
 
-    /// Another pool has replaced the one of this generation.
+    /// Notifies the waiters that the pool of `generation` was replaced.
     pub(super) fn pool_replaced(&self, generation: u64) {
         let mut state = self.state.lock();
         state.generation = state.generation.max(generation + 1);
         state.notify_replaced();
     }
 
-    /// A backend set has changed: a backend that came up has places, and others may be allowed.
+    /// Serves the queue and wakes filtered waiters after a backend set has changed.
     pub(super) fn set_changed(&self) {
         self.place_freed();
         self.changed.notify_waiters();
     }
 
-    /// The next change of a backend set from now on, whether or not it is awaited yet.
+    /// Resolves at the next change of a backend set, even if it is first polled after that change.
     pub(super) fn changed(&self) -> Notified<'_> {
         self.changed.notified()
     }
 
-    /// Hands out the free places, in the queue's order.
+    /// Hands out the free slots in queue order.
     pub(super) fn serve(&self) {
-        // Leases that were not received are dropped after the lock is: a drop comes back here.
+        // Undelivered leases are dropped outside the lock, because dropping one calls this again.
         let mut untaken = Vec::new();
         loop {
             let mut state = self.state.lock();
@@ -194,7 +186,7 @@ impl Queue {
                     continue;
                 }
                 let Some(lease) = waiter.request.find_place() else {
-                    // With backends ruled out this one says nothing about those behind it.
+                    // A waiter that excludes failed backends says nothing about later waiters.
                     if waiter.request.failed.is_empty() {
                         full.push(order);
                     }
@@ -204,7 +196,7 @@ impl Queue {
                 if let Some(Waiter { reply: Some(reply), .. }) = state.waiters.remove(index) {
                     self.waiting.fetch_sub(1, Ordering::SeqCst);
                     state.turnover.served(time::now());
-                    // An error: its dial was cancelled this moment.
+                    // Sending fails if the dial was just cancelled.
                     untaken.extend(reply.send(QueueReply::Lease(lease)).err());
                 }
             }
@@ -216,7 +208,8 @@ impl Queue {
         }
     }
 
-    /// `None` while another connection that may use the same backends requests permits for all.
+    /// Claims the job of requesting permits for all waiters with the same allowed backends. Returns
+    /// `None` while another waiter has it.
     pub(super) fn begin_request<'a>(
         &'a self,
         subset: Option<&'a Subset>,
@@ -235,7 +228,7 @@ impl Queue {
             }
             left
         };
-        // Those behind it may have waited for its next request.
+        // Later waiters may have been held back while it moved to a new pool.
         if left.is_some_and(|waiter| waiter.reply.is_none()) {
             self.serve();
         }
@@ -255,14 +248,14 @@ impl QueueState {
         self.waiters.iter_mut().find(|waiter| waiter.id == id)
     }
 
-    /// Tells the connections that wait for a pool that was replaced.
+    /// Notifies the waiters whose pool was replaced.
     fn notify_replaced(&mut self) {
         for waiter in &mut self.waiters {
             if waiter.request.outlives_pool
                 && waiter.request.generation < self.generation
                 && let Some(reply) = waiter.reply.take()
             {
-                // An error: it is about to leave the queue.
+                // Sending fails if the waiter is about to leave.
                 let _ = reply.send(QueueReply::PoolReplaced);
             }
         }
@@ -270,15 +263,15 @@ impl QueueState {
 }
 
 impl PlaceRequest {
-    /// The same for all requests that choose from the same order.
+    /// Equal for all requests that select from the same order.
     fn order_id(&self) -> (u64, usize) {
         (self.generation, self.subset.as_ref().map_or(0, Subset::id))
     }
 
-    /// A place that may be used, taken.
+    /// Takes a free slot at an allowed backend.
     fn find_place(&self) -> Option<Lease> {
         let set = self.view.load();
-        // None of a subset of an older set: its dial was woken and is about to find the new one.
+        // A subset of an older set gets nothing. Its dial has been woken and will recompute it.
         let order = set.order_of(self.subset.as_ref())?;
         match order.places(self.pick).next(&self.failed) {
             PlaceResult::Place(lease) => Some(lease),
@@ -287,7 +280,7 @@ impl PlaceRequest {
     }
 }
 
-/// Permits are being requested, until this is dropped.
+/// Marks a permit request as in progress until it is dropped.
 pub(super) struct RequestGuard<'a>(&'a AtomicBool);
 
 impl Drop for RequestGuard<'_> {
@@ -297,7 +290,7 @@ impl Drop for RequestGuard<'_> {
 }
 
 impl QueueEntry {
-    /// Waits for `request` from now on, of the pool that has replaced the other one.
+    /// Continues to wait with a `request` to the replacement pool.
     pub(super) fn renew(&mut self, request: PlaceRequest) {
         let (sender, reply) = oneshot::channel();
         {
@@ -311,7 +304,7 @@ impl QueueEntry {
         self.queue.serve();
     }
 
-    /// From now on `subset` is what may be used.
+    /// Replaces the allowed backends.
     pub(super) fn set_subset(&self, subset: Subset) {
         if let Some(waiter) = self.queue.state.lock().find(self.id) {
             waiter.request.subset = Some(subset);
@@ -319,8 +312,8 @@ impl QueueEntry {
         self.queue.serve();
     }
 
-    /// Waits for the reply. When that is cancelled and the entry dropped, a lease that was handed
-    /// over in that very moment goes back by its own drop, and so to the next connection.
+    /// Waits for the reply. If the entry is dropped just as a lease arrives, that lease is dropped
+    /// too and its slot goes to the next waiter.
     pub(super) async fn reply(&mut self) -> Option<QueueReply> {
         (&mut self.reply).await.ok()
     }

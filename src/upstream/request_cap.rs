@@ -1,10 +1,10 @@
-//! The cap on requests at once in one pool, from this node.
+//! The per-node limit on concurrent requests in one pool.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// Counts the leases of a pool's backends together; the count outlives reloads.
+/// Counts the leases of all backends of a pool. The count persists across reloads.
 #[derive(Clone, Debug)]
 pub(super) struct RequestCap {
     count: Arc<AtomicU32>,
@@ -12,24 +12,22 @@ pub(super) struct RequestCap {
 }
 
 impl RequestCap {
-    /// At most `most`, on the count of the pool before.
+    /// A limit of `most` that shares its count with the previous pool.
     pub(super) fn new(most: NonZeroU32, before: Option<&RequestCap>) -> Self {
         let count = before.map(|before| Arc::clone(&before.count)).unwrap_or_default();
         RequestCap { count, most: most.get() }
     }
 
-    /// Whether there may be no other request now.
     pub(super) fn is_reached(&self) -> bool {
         self.count.load(Ordering::Relaxed) >= self.most
     }
 
-    /// One more request, if there may be one.
+    /// Counts one more request, unless the limit is reached.
     pub(super) fn acquire(&self) -> bool {
         let more = |count: u32| (count < self.most).then_some(count + 1);
         self.count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
     }
 
-    /// A request has ended.
     pub(super) fn release(&self) {
         self.count.fetch_sub(1, Ordering::Relaxed);
     }

@@ -1,5 +1,5 @@
-//! The choice of a backend for one connection, or for one request of HTTP: the policy's first, then
-//! lazily the next, none twice.
+//! Backend selection for one connection or HTTP request. Backends are yielded lazily in the
+//! policy's order, each at most once.
 //!
 //! ```text
 //! Pool::select → Selection::next ── a free place, or a wait for one ─→ Lease ─→ used, or failed
@@ -26,28 +26,28 @@ mod waiting;
 
 pub(crate) use waiting::{Waiting, WaitingDialError};
 
-/// For whom a backend is chosen, and among which.
+/// The inputs to a backend selection.
 #[derive(Clone, Copy)]
 pub(crate) struct Choice<'a> {
-    /// Who has the same key gets the same backend by consistent hashing, at every node.
+    /// The key for consistent hashing. Equal keys get the same backend on every node.
     pub(crate) key: u64,
-    /// Those that may be used; `None`: all.
+    /// The allowed backends; `None` allows all.
     pub(crate) only: Option<BackendFilter<'a>>,
-    /// Not to be chosen: the request was sent to them before.
+    /// Backends to exclude because the request was already sent to them.
     pub(crate) tried: &'a [SocketAddr],
-    /// Whether it may wait for a place where all are full. Who holds one meanwhile must not, or two
-    /// could wait for each other.
+    /// Whether to queue if all backends are full. A caller that holds another slot must not, or two
+    /// requests could deadlock.
     pub(crate) waits: bool,
-    /// The client's own, which comes first.
+    /// The client's sticky backend, which is tried first.
     pub(crate) kept: Option<&'a KeptBackend>,
-    /// It may be sent again when it fails, so that little is lost when it is a probe.
+    /// The request can be retried, which makes it a safe probe.
     pub(crate) repeatable: bool,
-    /// The choice was begun before, and goes on: it has had its turn.
+    /// Continues an earlier selection without taking another round-robin turn.
     pub(crate) begun: Option<PickSeed>,
 }
 
 impl Choice<'_> {
-    /// Any backend, for nobody.
+    /// Any backend, with no hash key.
     const ANY: Self = Choice {
         key: 0,
         only: None,
@@ -58,36 +58,36 @@ impl Choice<'_> {
         begun: None,
     };
 
-    /// Any backend, for `client`.
+    /// Any backend, with the address of `client` as the hash key.
     pub(crate) fn of(client: ClientAddr) -> Self {
         let key = client_key(client);
         Choice { key, ..Choice::ANY }
     }
 }
 
-/// One choice under way: what may be used, and what was tried in vain.
+/// A selection in progress.
 pub(crate) struct Selection<'a> {
     pool: &'a Pool,
     waiting: Waiting<'a>,
-    /// The client's own backend, until it was looked for.
+    /// The client's sticky backend, until it has been tried.
     kept: Option<&'a KeptBackend>,
     pick: PickSeed,
     only: Option<BackendFilter<'a>>,
-    /// What `only` allows of the backend set that was read last.
+    /// What `only` allows of the most recently read backend set.
     subset: Option<Subset>,
-    /// Backends tried in vain, first those that were before this choice; no allocation until there is
-    /// one.
+    /// Excluded backends: first those of earlier attempts, then those that failed in this
+    /// selection. Allocates only if there are any.
     failed: Vec<SocketAddr>,
-    /// How many were before.
+    /// How many entries of `failed` come from earlier attempts.
     tried: u16,
     waits: bool,
-    /// Time spent in the queue, in milliseconds: a dial is to be small.
+    /// Time spent in the queue. Stored as milliseconds to keep the dial future small.
     queued_ms: u32,
     repeatable: bool,
 }
 
 impl Pool {
-    /// Any of its backends, for `client`: as [`Choice::of`], where the policy looks at clients.
+    /// Like [`Choice::of`], but hashes the client's address only if the policy needs it.
     pub(crate) fn any_for(&self, client: ClientAddr) -> Choice<'static> {
         match self.plan().policy {
             Policy::ConsistentHash => Choice::of(client),
@@ -95,9 +95,7 @@ impl Pool {
         }
     }
 
-    /// A place at the backend that the policy chooses for `client`, when one is free at once and no
-    /// other client waits for it. `None` says that [`Pool::select`] may have to wait, or knows why
-    /// there is none.
+    /// Takes a slot at the backend that the policy selects, if one is free and no client is queued.
     #[cfg(test)]
     pub(crate) fn try_lease(
         &self,
@@ -108,8 +106,7 @@ impl Pool {
         self.select(choice, Waiting::default()).ok()?.try_next()
     }
 
-    /// Begins a choice. With a filter it is among the backends that this allows, as if the pool had no
-    /// others.
+    /// Starts a selection. With a filter, it behaves as if the pool had only the allowed backends.
     ///
     /// # Errors
     /// The filter allows no backend.
@@ -118,11 +115,11 @@ impl Pool {
         Choice { key, only, tried, waits, kept, repeatable, begun }: Choice<'a>,
         waiting: Waiting<'a>,
     ) -> Result<Selection<'a>, DialError> {
-        // Who keeps a backend probes no other.
+        // Sticky requests never serve as probes.
         if repeatable && kept.is_none() {
             self.note_repeatable();
         }
-        // Who keeps a backend takes nobody's turn.
+        // Sticky requests do not take a round-robin turn.
         let has_turn = begun.is_some() || kept.is_some();
         let seed = || begun.unwrap_or_else(|| self.filtered_pick(key));
         let (pick, subset) = match only {
@@ -156,7 +153,7 @@ impl Pool {
         let set = self.view().load();
         let subset = set.subset(only, pick.noise);
         if subset.is_empty() {
-            // A name without addresses is not in the set, and may be allowed all the same.
+            // An unresolved name is not in the set, but the filter may still allow it.
             let lost = self.members().iter().any(|(name, address)| only(name, *address));
             return Err(if lost { DialError::NoBackend } else { DialError::NotAllowed });
         }
@@ -165,11 +162,11 @@ impl Pool {
 }
 
 impl Selection<'_> {
-    /// As [`Selection::next`], when there is a place at once. Not while some backend waits for its probe,
-    /// for which the request may have to ask.
+    /// Like [`Selection::next`], but only if a slot is free now. Returns `None` while a probe is
+    /// due, because a probe may have to wait for its permit.
     pub(crate) fn try_next(&mut self) -> Option<Lease> {
         if let Some(kept) = self.kept {
-            // Without a place there, what comes next is to be found out by a wait.
+            // If the sticky backend has no free slot, `next` decides what to do.
             return self.try_kept(kept);
         }
         if self.pool.is_probe_due() {
@@ -181,11 +178,11 @@ impl Selection<'_> {
         }
     }
 
-    /// A place at the next backend that was not tried yet; waits in the pool's queue when all are
-    /// full. The backend set is read anew each time: a try may have taken seconds.
+    /// Takes a slot at the next untried backend, and queues if all are full. The backend set is
+    /// read again on each call, because an attempt can take seconds.
     ///
     /// # Errors
-    /// There is no other backend, or none had room.
+    /// No backend is left, or none had a free slot in time.
     pub(crate) async fn next(&mut self) -> Result<Lease, WaitingDialError> {
         if self.kept.is_some() {
             if let Some(lease) = self.next_kept().await? {
@@ -193,7 +190,7 @@ impl Selection<'_> {
             }
             self.take_turn();
         }
-        // One that has failed already is not put at risk again.
+        // A request that has already failed once is not used as a probe.
         if self.pool.is_probe_due()
             && self.failed.is_empty()
             && let Some(lease) = Box::pin(self.probe()).await
@@ -203,7 +200,7 @@ impl Selection<'_> {
         self.next_by_policy().await
     }
 
-    /// Goes on as one who keeps no backend.
+    /// Takes a round-robin turn after the sticky backend turned out to be unavailable.
     fn take_turn(&mut self) {
         self.pick = match &self.subset {
             Some(subset) => self.pool.pick_among(subset, self.pick),
@@ -224,37 +221,37 @@ impl Selection<'_> {
         }
     }
 
-    /// The backend of `lease` was tried in vain: it is not chosen again.
+    /// Excludes the backend of `lease` from the rest of this selection.
     pub(crate) fn failed(&mut self, lease: Lease) {
         self.failed.push(lease.address().0);
     }
 
-    /// Whether all backends that may be used are down.
+    /// Whether all allowed backends are down.
     pub(super) fn is_last_resort(&mut self) -> bool {
         self.with_order(|order, _, _| order.last_resort)
     }
 
-    /// For [`Choice::begun`].
+    /// The seed to pass as [`Choice::begun`].
     pub(super) fn pick(&self) -> PickSeed {
         self.pick
     }
 
-    /// Backends tried in vain since the choice began.
+    /// The number of backends that failed in this selection.
     pub(crate) fn failures(&self) -> u32 {
         (self.failed.len() - usize::from(self.tried)) as u32
     }
 
-    /// Those backends.
+    /// The backends that failed in this selection.
     pub(super) fn missed(&self) -> &[SocketAddr] {
         &self.failed[self.tried as usize..]
     }
 
-    /// Time spent waiting for a full backend.
+    /// Time spent in the backend queue.
     pub(crate) fn queued(&self) -> Duration {
         Duration::from_millis(self.queued_ms.into())
     }
 
-    /// `None` when others wait. A freed place belongs to the connections in the queue, also in the
+    /// Returns `None` if connections are queued. A released slot belongs to them, even in the
     /// moment before it is handed over.
     fn take_free_place(&mut self) -> Option<PlaceResult> {
         let pool = self.pool;
@@ -267,7 +264,7 @@ impl Selection<'_> {
         self.with_order(|order, pick, failed| order.places(pick).next(failed))
     }
 
-    /// Calls `read` with the present order of the backends that may be used.
+    /// Calls `read` with the current order of the allowed backends.
     fn with_order<T>(
         &mut self,
         read: impl FnOnce(&SelectionOrder, PickSeed, &[SocketAddr]) -> T,
@@ -284,7 +281,7 @@ impl Selection<'_> {
         self.with_order(SelectionOrder::with_shared_caps)
     }
 
-    /// What may be used of the present backend set; `None`: everything.
+    /// The allowed part of the current backend set, or `None` without a filter.
     fn current_subset(&mut self) -> Option<Subset> {
         self.only?;
         self.with_order(|_, _, _| {});

@@ -8,7 +8,7 @@ use crate::balance::{BackendLoad, Candidates, Loads, PickSeed, Policy, Selector,
 use crate::base::time;
 use crate::health::Selection;
 
-/// Backends by preference: the first tier, and the one that stands in for it.
+/// Two tiers of backends. The second is used when the first is exhausted.
 #[derive(Debug)]
 pub(super) struct SelectionOrder {
     first: Tier,
@@ -23,9 +23,9 @@ pub(super) struct SelectionOrder {
 struct Tier {
     selector: Selector,
     backends: Box<[Arc<PoolBackend>]>,
-    /// The loads of the backends, one pointer nearer.
+    /// The backends' loads, stored here to save one indirection.
     loads: Box<[Arc<BackendLoad>]>,
-    /// The weights that they will have when they have warmed up.
+    /// The weights after slow start.
     whole_weights: Box<[u32]>,
 }
 
@@ -60,7 +60,7 @@ impl Tier {
         let backends: Box<[Arc<PoolBackend>]> =
             chosen.iter().map(|(index, _)| Arc::clone(backends[*index])).collect();
         let loads = backends.iter().map(|backend| Arc::clone(&backend.counters.load)).collect();
-        // In hundredths of those configured.
+        // Effective weights are in hundredths of the configured weight.
         let whole_weights = backends.iter().map(|backend| backend.weight.saturating_mul(100));
         let whole_weights = whole_weights.collect();
         Tier { selector: Selector::new(policy, &weighted), backends, loads, whole_weights }
@@ -82,28 +82,28 @@ impl SelectionOrder {
         }
     }
 
-    /// Places for one connection.
+    /// The slots that one connection can try.
     pub(super) fn places(&self, pick: PickSeed) -> PlaceIter<'_> {
         PlaceIter { first: TierIter::new(&self.first, pick), then: TierIter::new(&self.then, pick) }
     }
 
-    /// All backends that can be chosen.
+    /// All selectable backends.
     pub(super) fn backends(&self) -> impl Iterator<Item = &Arc<PoolBackend>> {
         self.first.backends.iter().chain(&self.then.backends)
     }
 
-    /// Whether the backend at `address` is among those that are tried first.
+    /// Whether the backend at `address` is in the first tier.
     pub(super) fn begins_with(&self, address: SocketAddr) -> bool {
         self.first.backends.iter().any(|backend| backend.counters.address == address)
     }
 
-    /// Whether no backend is left beside the `failed`.
+    /// Whether every backend is in `failed`.
     pub(super) fn is_exhausted(&self, failed: &[SocketAddr]) -> bool {
         self.backends().all(|backend| failed.contains(&backend.counters.address))
     }
 
-    /// Backends whose cap is over the cluster, in the order for this connection, without the
-    /// `failed`: more permits may be requested for them.
+    /// The backends for which more cluster-wide permits can be requested, in this connection's
+    /// order and without the `failed` ones.
     pub(super) fn with_shared_caps(
         &self,
         pick: PickSeed,
@@ -121,18 +121,17 @@ impl SelectionOrder {
     }
 }
 
-/// Places to connect to, in order of preference, found lazily.
+/// Lazily yields slots in order of preference.
 pub(super) struct PlaceIter<'a> {
     first: TierIter<'a>,
     then: TierIter<'a>,
 }
 
-/// The next place, or why there is none.
 #[derive(Debug)]
 pub(super) enum PlaceResult {
-    /// A place that is taken now.
+    /// A slot was taken.
     Place(Lease),
-    /// All backends that are left are full.
+    /// All remaining backends are full.
     Full,
     /// No backend is left.
     Exhausted,
@@ -165,8 +164,8 @@ impl<'a> TierIter<'a> {
 }
 
 impl PlaceIter<'_> {
-    /// The next place that is not among the `failed`. A full tier is waited for, not passed over:
-    /// backups stand in for the dead, not for the busy.
+    /// Takes a slot at the next backend that is not in `failed`. A full first tier does not
+    /// overflow into the second: backups replace failed backends, not busy ones.
     pub(super) fn next(&mut self, failed: &[SocketAddr]) -> PlaceResult {
         match self.first.next(failed) {
             PlaceResult::Exhausted => self.then.next(failed),

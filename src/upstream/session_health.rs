@@ -1,6 +1,5 @@
-//! What sessions and the health of their backend have to do with each other: a backend that goes
-//! down or is drained may take its live sessions with it, and one that ends sessions without a word
-//! is taken for ill.
+//! The link between sessions and backend health. A backend that goes down or is drained can have
+//! its open sessions cut, and one that closes sessions without sending data counts as failing.
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -8,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// Clients that are remembered for [`SilentEnds`]; more of them than that do not count.
+/// Maximum number of clients that [`SilentEnds`] tracks. Further clients are not counted.
 const MOST_CLIENTS: usize = 1024;
 
-/// Why the live sessions of a backend are cut.
+/// Why the open sessions of a backend are cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CutReason {
     /// It went down.
@@ -20,28 +19,29 @@ pub(crate) enum CutReason {
     Drained,
 }
 
-/// When the sessions of a backend were cut last, and why. A session keeps nothing for it: it knows
-/// when it began.
+/// When and why the sessions of a backend were last cut. Sessions need no state for this, because
+/// they compare it with their start time.
 #[derive(Debug)]
 pub(super) struct Cuts {
     origin: Instant,
-    /// Microseconds after `origin`, times two, and the reason in the lowest bit; 0: never.
+    /// Microseconds since `origin`, shifted left by one, with the reason in bit 0. Zero means
+    /// never.
     last: AtomicU64,
 }
 
 impl Cuts {
-    /// None yet, of a backend that is used from `now` on.
+    /// `now` is when the backend was added.
     pub(super) fn new(now: Instant) -> Self {
         Cuts { origin: now, last: AtomicU64::new(0) }
     }
 
-    /// Cuts every session that has a lease `now`.
+    /// Cuts every session that holds a lease at `now`.
     pub(super) fn cut(&self, reason: CutReason, now: Instant) {
         let last = ((self.micros(now) + 1) << 1) | reason as u64;
         self.last.store(last, Ordering::SeqCst);
     }
 
-    /// Why a session was cut that took its lease at `began`. Costs one read while nothing was.
+    /// Why a session that took its lease at `began` was cut. Costs one read if there was no cut.
     pub(super) fn since(&self, began: impl FnOnce() -> Instant) -> Option<CutReason> {
         let last = self.last.load(Ordering::Relaxed);
         if last == 0 || self.micros(began()) >= last >> 1 {
@@ -50,7 +50,7 @@ impl Cuts {
         Some(if last & 1 == 0 { CutReason::Down } else { CutReason::Drained })
     }
 
-    /// Since the backend is used.
+    /// Time since the backend was added.
     pub(super) fn age(&self, now: Instant) -> Duration {
         now.saturating_duration_since(self.origin)
     }
@@ -60,9 +60,9 @@ impl Cuts {
     }
 }
 
-/// The clients whose sessions a backend has ended at once and without a byte, since it last answered
-/// anybody. Each counts once: a port scan, or one client that it refuses, says nothing about the
-/// others.
+/// The clients whose sessions the backend has closed immediately and without data, since it last
+/// responded to any client. Each counts once, so that a port scan or a single rejected client
+/// cannot eject the backend.
 #[derive(Debug, Default)]
 pub(super) struct SilentEnds {
     any: AtomicBool,
@@ -70,7 +70,7 @@ pub(super) struct SilentEnds {
 }
 
 impl SilentEnds {
-    /// Counts `client`; how many there are, when it is a new one.
+    /// Adds `client` and returns the new total, or `None` if it was not added.
     pub(super) fn add(&self, client: IpAddr) -> Option<u32> {
         let client = client_key(client);
         let mut clients = self.clients.lock();
@@ -82,7 +82,7 @@ impl SilentEnds {
         Some(clients.len() as u32)
     }
 
-    /// The backend has answered somebody. Costs one read while nothing is wrong.
+    /// Resets the list after the backend has responded. Costs one read if the list is empty.
     pub(super) fn clear(&self) {
         if self.any.load(Ordering::Relaxed) {
             self.any.store(false, Ordering::Relaxed);
@@ -91,7 +91,7 @@ impl SilentEnds {
     }
 }
 
-/// An IPv4 address, or the first half of an IPv6 address: the rest is the client's to choose.
+/// An IPv4 address, or the /64 prefix of an IPv6 address, whose other bits the client controls.
 fn client_key(client: IpAddr) -> u64 {
     match client.to_canonical() {
         IpAddr::V4(ip) => ip.to_bits().into(),
@@ -115,7 +115,7 @@ mod tests {
         cuts.cut(CutReason::Down, at(20));
         assert_eq!(found(&cuts), [Some(CutReason::Down); 3]);
         assert_eq!(cuts.since(|| at(21)), None, "it began afterwards");
-        // Also at the very beginning.
+        // A cut at the origin is distinguishable from no cut.
         let cuts = Cuts::new(origin);
         cuts.cut(CutReason::Down, origin);
         assert_eq!(cuts.since(|| origin), Some(CutReason::Down));

@@ -1,4 +1,4 @@
-//! Connections to backends of HTTP/2, each for many requests at once.
+//! Multiplexed HTTP/2 connections to backends.
 //!
 //! ```text
 //!   request ── a stream is free ──────────────────────────▶ AskedStream
@@ -6,9 +6,9 @@
 //!                     └─────── connection being made ───┴───────┘
 //! ```
 //!
-//! Each worker thread has its own, as of those that rest between requests ([`super::idle`]), and they are
-//! found again by the backend *of its pool*. Requests that come at once wait for one connection, and
-//! more are made only when the backend takes fewer streams on each than there are requests.
+//! As with idle connections ([`super::idle`]), each worker has its own, keyed by the pool's backend
+//! object. Concurrent requests wait for the same connection. More are opened only if the requests
+//! exceed the backend's stream limit.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -29,27 +29,28 @@ use crate::base::{BackendAddr, time};
 use crate::net::MaybeTlsStream;
 use crate::net::h2::{AskedStream, RoomObserver, SharedConnection};
 
-/// How long a connection without streams rests. A backend that ends it says from which request on it has
-/// looked at none, so unlike one of HTTP/1.1 it may rest for long.
+/// The idle timeout. It can be longer than for HTTP/1.1, because GOAWAY identifies the requests
+/// that the backend has not processed.
 const REST: Duration = Duration::from_secs(60);
-/// Connections that a backend may end before anybody has had a stream of them; then it is at fault.
+/// A backend has failed if it closes more than this many connections in a row before any stream is
+/// used.
 const MOST_VAIN: u32 = 3;
-/// How long a backend is known to have chosen HTTP/1.1.
+/// How long to remember that a backend negotiated HTTP/1.1.
 const REMEMBERED: Duration = Duration::from_secs(60);
 
 /// The connections of one worker thread.
 #[derive(Debug, Default)]
 pub(crate) struct SharedConnections {
-    /// By the backend's place in memory, which is its own for as long as it is held here.
+    /// Keyed by the backend's pointer, which is unique while the entry holds a reference.
     by_backend: BTreeMap<usize, Arc<SharedBackend>>,
 }
 
-/// Those to one backend.
+/// The connections to one backend.
 #[derive(Debug)]
 pub(crate) struct SharedBackend {
     backend: Arc<PoolBackend>,
     pool: Weak<Pool>,
-    /// Requests wait for a stream.
+    /// Requests are waiting for a stream.
     has_queue: AtomicBool,
     state: Mutex<State>,
 }
@@ -57,46 +58,45 @@ pub(crate) struct SharedBackend {
 #[derive(Debug)]
 struct State {
     connections: Vec<Shared>,
-    /// The longest wait first.
+    /// Oldest first.
     queue: VecDeque<oneshot::Sender<Result<Given, Arc<DialError>>>>,
-    /// Connections that are being made.
+    /// The number of connections being opened.
     making: usize,
-    /// Connections in a row that gave no stream to anybody.
+    /// Consecutive connections that provided no stream.
     vain: u32,
-    /// Streams that the backend took on the last one; more than anybody asks for until that is known.
+    /// The stream limit of the latest connection; unlimited until it is known.
     room: usize,
-    /// It has chosen HTTP/1.1, which holds until then.
+    /// The backend negotiated HTTP/1.1, which is assumed until this time.
     http1_until: Option<Instant>,
 }
 
 #[derive(Debug)]
 struct Shared {
     connection: SharedConnection,
-    /// Since when it carries no stream, as far as that was seen.
+    /// When it was first seen without streams.
     rests_since: Option<Instant>,
 }
 
-/// What a request gets.
+/// What a waiting request receives.
 #[derive(Debug)]
 pub(super) enum Given {
     /// A stream, and whether its connection has served a request before.
     Stream(AskedStream, bool),
-    /// A connection of its own: the backend has chosen HTTP/1.1.
+    /// A dedicated connection, because the backend negotiated HTTP/1.1.
     Own(MaybeTlsStream),
-    /// Nothing, for that same reason.
+    /// The backend negotiated HTTP/1.1, and another request received that connection.
     Nothing,
 }
 
 /// A new connection.
 pub(super) enum Opened {
     Shared(SharedConnection),
-    /// By HTTP/1.1.
     Own(MaybeTlsStream),
 }
 
 impl SharedConnections {
-    /// Those to the backend of `lease`, which is of `pool`. `None`: requests do not share any, for the
-    /// backend takes a connection for one client's, or is not to be used further.
+    /// The connections to the backend of `lease`. Returns `None` if they cannot be shared, because
+    /// they start with a PROXY header or the backend is no longer in use.
     pub(crate) fn of(&mut self, pool: &Arc<Pool>, lease: &Lease) -> Option<&Arc<SharedBackend>> {
         let backend = lease.backend();
         if !backend.keeps_idle() {
@@ -119,9 +119,8 @@ impl SharedConnections {
         }))
     }
 
-    /// Lets go of connections that have rested too long, and of those to backends that are not used any
-    /// more: gone from the pool, drained, down, or of a pool that was replaced. What they carry goes on to
-    /// its end. To be called every second or so.
+    /// Drops expired connections, and those to backends that are removed, drained, down or part of
+    /// a replaced pool. Their open streams still complete. Call about once per second.
     pub(crate) fn prune(&mut self, now: Instant) {
         self.by_backend.retain(|_, shared| {
             let used = shared.backend.keeps_idle();
@@ -145,22 +144,22 @@ impl SharedConnections {
 }
 
 impl SharedBackend {
-    /// A stream, if one is free and nobody waits for it.
+    /// Takes a stream if one is free and no request is waiting.
     pub(super) fn take(&self) -> Option<(AskedStream, bool)> {
         let mut state = self.state.lock();
         if state.queue.is_empty() { state.take() } else { None }
     }
 
-    /// Whether the backend has chosen HTTP/1.1 not long ago.
+    /// Whether the backend has recently negotiated HTTP/1.1.
     pub(super) fn has_chosen_http1(&self, now: Instant) -> bool {
         self.state.lock().http1_until.is_some_and(|until| now < until)
     }
 
-    /// A stream: of a connection that has room, or of one that is made, for which all who wait share one
-    /// attempt.
+    /// Takes a stream of an existing connection, or waits for one. All waiters share the same
+    /// connection attempt.
     ///
     /// # Errors
-    /// As [`Pool::connect`], and who has waited until `deadline` has waited in vain.
+    /// As for [`Pool::connect`], and [`DialError::Deadline`] if no stream is free by `deadline`.
     pub(super) async fn stream(self: &Arc<Self>, deadline: Instant) -> Result<Given, DialError> {
         if let Some((stream, reused)) = self.take() {
             return Ok(Given::Stream(stream, reused));
@@ -180,7 +179,7 @@ impl SharedBackend {
         }
     }
 
-    /// Has connections made for those who wait beyond what others will serve.
+    /// Opens connections for the waiters that pending connections cannot serve.
     fn make_enough(self: &Arc<Self>, state: &mut State) {
         let Some(pool) = self.pool.upgrade() else { return };
         while state.unserved() > 0 {
@@ -196,9 +195,9 @@ impl SharedBackend {
         }
     }
 
-    /// Hands free streams to those who wait.
+    /// Hands free streams to waiting requests.
     fn serve_queue(self: &Arc<Self>) {
-        // What is not taken must not be dropped under the lock, for that leads here again.
+        // An undelivered stream is dropped outside the lock, because dropping it calls this again.
         let mut spare = None;
         loop {
             let mut state = self.state.lock();
@@ -233,7 +232,7 @@ impl RoomObserver for SharedBackend {
 }
 
 impl State {
-    /// A stream of the first connection that has room: those behind it come to rest.
+    /// Takes a stream of the first connection with capacity, so that later connections become idle.
     fn take(&mut self) -> Option<(AskedStream, bool)> {
         for one in &mut self.connections {
             let reused = one.connection.has_answered();
@@ -245,13 +244,13 @@ impl State {
         None
     }
 
-    /// Who waits beyond what the connections that are being made will carry.
+    /// The number of waiters beyond the capacity of the connections being opened.
     fn unserved(&self) -> usize {
         self.queue.len().saturating_sub(self.making.saturating_mul(self.room))
     }
 }
 
-/// A connection that is being made.
+/// A connection attempt in progress.
 struct Making(Arc<SharedBackend>);
 
 impl Making {
@@ -296,13 +295,13 @@ impl Making {
 
     fn failed(&self, fault: DialError) {
         let (fault, mut state) = (Arc::new(fault), self.0.state.lock());
-        // Others wait for other connections.
+        // Waiters that other pending connections can serve keep waiting.
         let others = state.making.saturating_sub(1).saturating_mul(state.room);
         let failed = state.queue.len().saturating_sub(others);
         let failed: Vec<_> = state.queue.drain(..failed).collect();
         drop(state);
         for one in failed {
-            // An error: it has gone.
+            // Sending fails if the request was cancelled.
             let _ = one.send(Err(Arc::clone(&fault)));
         }
     }
@@ -315,8 +314,8 @@ impl Drop for Making {
     }
 }
 
-/// Connects to `backend`, which gets `header` first, and begins HTTP/2 unless HTTP/1.1 was chosen. What the
-/// backend is to blame for counts against it.
+/// Connects to `backend`, sends `header`, and starts HTTP/2 unless ALPN selected HTTP/1.1. Failures
+/// of the backend count against it.
 pub(super) async fn open(
     pool: &Pool,
     backend: &PoolBackend,
@@ -342,8 +341,7 @@ pub(super) async fn open(
     Err(http2_failed(pool, backend, error, took + time::now().saturating_duration_since(began)))
 }
 
-/// A backend that accepts and does not speak HTTP/2 as it should has failed as one that cannot be
-/// connected to.
+/// Records a failed HTTP/2 handshake as a failed connect.
 fn http2_failed(pool: &Pool, backend: &PoolBackend, error: io::Error, took: Duration) -> DialError {
     let fault = DialError::Connect {
         address: BackendAddr(backend.counters.address),

@@ -1,5 +1,5 @@
-//! What a pool knows of its backends: the state from which the backend set is made. Plain data and
-//! decisions; the lock around it and the publishing are [`super::inner`]'s.
+//! The mutable state from which a pool's backend set is computed. [`super::inner`] owns the lock
+//! and publishes the result.
 
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
@@ -33,15 +33,15 @@ pub(super) struct PoolState {
     pub(super) dns_tasks: HashMap<Endpoint, Task>,
     /// Startup is over, so new backends begin with a slow start.
     pub(super) is_running: bool,
-    /// What the published backend set was made from.
+    /// The eligibility in the published backend set.
     pub(super) eligibility: Vec<Eligibility>,
-    /// Backends that take no new connections: configured names or single addresses.
+    /// Backends that receive no new connections, as configured names or single addresses.
     pub(super) drained: HashSet<Endpoint>,
-    /// Of those, the ones that do not keep the clients that they have either.
+    /// The drained backends that also lose their sticky clients.
     pub(super) dismissed: HashSet<Endpoint>,
-    /// When requests were last seen that may be sent again.
+    /// When a retryable request was last seen.
     pub(super) repeatable_at: Option<Instant>,
-    /// Replaced or dropped: nothing is changed any more.
+    /// The pool was replaced or dropped, and ignores further changes.
     pub(super) closed: bool,
 }
 
@@ -52,34 +52,34 @@ pub(super) struct ListedBackend {
     pub(super) entries: Vec<BackendEntry>,
 }
 
-/// One address, with what is known of it.
+/// One backend address and its health.
 #[derive(Debug)]
 pub(super) struct BackendEntry {
     pub(super) backend: Arc<PoolBackend>,
     pub(super) verdict: Arc<VerdictEntry>,
     pub(super) health: BackendHealth,
-    /// Makes the checker check at once.
+    /// Triggers an immediate health check.
     pub(super) poke: Arc<Notify>,
     pub(super) _checker: Option<Task>,
 }
 
-/// The health of an address; goes over to the next pool on a reload.
+/// The health of an address, which persists across reloads.
 #[derive(Clone, Debug, Default)]
 pub(super) struct BackendHealth {
     pub(super) tracker: HealthTracker,
     pub(super) ejection: Ejection,
     pub(super) slow_start: SlowStart,
-    /// Its circuit is open, which is in effect already.
+    /// The pool has applied the opening of its circuit.
     pub(super) circuit_open: bool,
     pub(super) error_rate: ErrorRate,
-    /// Requests that were judged when the circuits were last looked at.
+    /// The request totals at the last evaluation of the circuits.
     pub(super) judged: RequestTotals,
-    /// It came when the pool was running already: its first *up* begins a slow start too.
+    /// It was added to a running pool, so even its first successful check begins a slow start.
     pub(super) late: bool,
     pub(super) last_check: String,
 }
 
-/// A task that ends with its owner.
+/// A task that is aborted on drop.
 #[derive(Debug)]
 pub(super) struct Task(pub(super) JoinHandle<()>);
 
@@ -105,7 +105,7 @@ impl BackendEntry {
 
     pub(super) fn combined_verdict(&self, plan: &PoolPlan) -> CombinedVerdict {
         match plan.check.kind {
-            // Without checks there is nothing to disagree about.
+            // Without checks, every backend counts as healthy.
             None => CombinedVerdict::Good,
             Some(_) => self.health.tracker.combined(),
         }
@@ -118,7 +118,7 @@ impl BackendEntry {
         }
     }
 
-    /// Its condition as if its requests had not failed.
+    /// Its condition according to health checks alone, ignoring ejection and the circuit.
     fn checked_condition(&self, plan: &PoolPlan, now: Instant) -> Condition {
         let percent = self.health.slow_start.percent(plan.slow_start, now);
         match self.combined_verdict(plan) {
@@ -176,29 +176,29 @@ impl BackendEntry {
         }
     }
 
-    /// The circuit came with a pool that had it open already.
+    /// Adopts the state of a circuit that the previous pool may have opened.
     pub(super) fn inherit_circuit(&mut self, breaker: Option<&BreakerPlan>) {
         let open = || self.backend.counters.circuit().with(|circuit| circuit.is_open());
         let opens = breaker.is_some_and(BreakerPlan::opens);
         let was_open = std::mem::replace(&mut self.health.circuit_open, opens && open());
         if !opens {
             if was_open {
-                // A breaker that is switched on again knows nothing of before.
+                // A breaker that is enabled again later starts with a closed circuit.
                 self.backend.counters.circuit().with(|circuit| *circuit = Circuit::default());
             }
-            // Other nodes may still have a breaker, and probe.
+            // Release the permit: other nodes may still have a breaker and need to probe.
             *self.backend.counters.probe_right.lock() = ProbeRight::default();
         }
     }
 
-    /// The state of its circuit; `None`: no breaker opens it.
+    /// The state of its circuit, or `None` without a circuit breaker.
     fn circuit_status(&self, plan: &PoolPlan, now: Instant) -> Option<CircuitStatus> {
         plan.breaker.filter(BreakerPlan::opens)?;
         let open = self.backend.counters.circuit().with(|circuit| circuit.state(now));
         Some(open.map_or(CircuitStatus::Closed, CircuitStatus::Open))
     }
 
-    /// The backend was seen to come up by checks: a probe may tell more at once.
+    /// Makes the next probe due now, for example because health checks saw the backend recover.
     pub(super) fn hasten_probe(&self, now: Instant) {
         if self.health.circuit_open {
             self.backend.counters.circuit().with(|circuit| circuit.hasten_probe(now));
@@ -207,12 +207,11 @@ impl BackendEntry {
 }
 
 impl PoolState {
-    /// All backends, in the plan's order.
+    /// All backends, in listed order.
     pub(super) fn backends(&self) -> impl Iterator<Item = &BackendEntry> {
         self.listed.iter().flat_map(|listed| &listed.entries)
     }
 
-    /// All backends, to change.
     pub(super) fn backends_mut(&mut self) -> impl Iterator<Item = &mut BackendEntry> {
         self.listed.iter_mut().flat_map(|listed| &mut listed.entries)
     }
@@ -229,15 +228,15 @@ impl PoolState {
         self.backends_mut().find(|entry| entry.address() == address)
     }
 
-    /// Whether a backend takes no new connections.
+    /// Whether a backend is drained.
     pub(super) fn is_drained(&self, entry: &BackendEntry) -> bool {
         is_named(&self.drained, entry)
     }
 
-    /// Which backends may be used now, in the plan's order.
+    /// The eligibility of each backend, in listed order.
     pub(super) fn eligibility(&self, plan: &PoolPlan, now: Instant) -> Vec<Eligibility> {
         let eligibility_of = |entry: &BackendEntry| Eligibility {
-            // Without weight it is never used, not even in a panic, and counts for no share.
+            // Weight 0 excludes it even in panic mode, and from the healthy share.
             weight: if self.is_drained(entry) { 0 } else { entry.backend.weight },
             backup: entry.backend.backup,
             condition: match is_named(&self.dismissed, entry) && self.is_drained(entry) {
@@ -251,7 +250,7 @@ impl PoolState {
         if weighted().all(|one| one.condition == Condition::Out)
             && most_out(&plan.outlier, total) < total
         {
-            // The others have gone since these were left out: they are better than nothing.
+            // The other backends have gone since these were ejected, so use the ejected ones.
             for (one, entry) in all.iter_mut().zip(self.backends()) {
                 if one.weight > 0 {
                     one.condition = entry.checked_condition(plan, now);
@@ -262,7 +261,7 @@ impl PoolState {
         all
     }
 
-    /// For each backend in the plan's order, whether it may be tried when no backend is usable.
+    /// For each backend in listed order, whether it may be tried when no backend is usable.
     pub(super) fn last_resort(&self, plan: &PoolPlan) -> Vec<bool> {
         let weighted = |entry: &&BackendEntry| entry.backend.weight > 0 && !self.is_drained(entry);
         let total = self.backends().filter(weighted).count();
@@ -276,7 +275,7 @@ impl PoolState {
         self.backends().map(may_try).collect()
     }
 
-    /// Whether all backends had their first check, and all names were resolved or failed to be.
+    /// Whether every backend has had its first check and every name its first lookup.
     pub(super) fn is_ready(&self, plan: &PoolPlan) -> bool {
         let checked =
             |entry: &BackendEntry| plan.check.kind.is_none() || entry.health.tracker.checked_once();
@@ -284,7 +283,7 @@ impl PoolState {
         !self.listed.iter().any(is_pending) && self.backends().all(checked)
     }
 
-    /// Ejects the backend at `address`, when it may be; returns for how long.
+    /// Ejects the backend at `address` if that is allowed, and returns the ejection time.
     pub(super) fn eject(
         &mut self,
         address: SocketAddr,
@@ -304,13 +303,13 @@ impl PoolState {
         may.then(|| entry.health.ejection.eject(&plan.outlier, now))
     }
 
-    /// When something will change by time alone.
+    /// When the next ejection ends or the next slow start step is due.
     pub(super) fn next_change(&self, plan: &PoolPlan, now: Instant) -> Option<Instant> {
         let step = |health: &BackendHealth| health.slow_start.next_step(plan.slow_start, now);
         self.backends().filter_map(|b| b.health.ejection.until().or_else(|| step(&b.health))).min()
     }
 
-    /// The status for people and metrics, without `panic` and who waits, which the caller adds.
+    /// The pool's status, except for panic mode and the queue, which the caller fills in.
     pub(super) fn status(&self, plan: &PoolPlan, now: Instant) -> PoolStatus {
         let mut backends = Vec::new();
         for ListedBackend { plan: configured, entries } in &self.listed {
@@ -368,14 +367,14 @@ fn is_named(backends: &HashSet<Endpoint>, entry: &BackendEntry) -> bool {
             || backends.contains(&Endpoint::from(entry.address())))
 }
 
-/// What a pool hands over to the one that replaces it.
+/// The state that a pool passes to its replacement.
 #[derive(Debug, Default)]
 pub(super) struct Inherited {
     pub(super) by_address: HashMap<SocketAddr, InheritedBackend>,
     pub(super) sources: Sources,
 }
 
-/// One address that is handed over.
+/// The state of one address that a replacement takes over.
 #[derive(Debug)]
 pub(super) struct InheritedBackend {
     pub(super) backend: Arc<PoolBackend>,
@@ -384,8 +383,8 @@ pub(super) struct InheritedBackend {
 }
 
 impl PoolState {
-    /// What the next pool takes over. With `check_changed` its checks test something else than
-    /// before, so that their first result counts at once.
+    /// The state for the replacement pool. With `check_changed`, the first result of the new check
+    /// decides each backend's health.
     pub(super) fn inherited(&self, check_changed: bool) -> Inherited {
         let inherit = |entry: &BackendEntry| {
             let mut previous = entry.inherited();

@@ -1,4 +1,4 @@
-//! The state of a pool, for people and metrics.
+//! The status of a pool, for the admin API and metrics.
 
 use std::time::Duration;
 
@@ -6,83 +6,83 @@ use crate::base::{BackendAddr, Endpoint};
 use crate::health::{CircuitState, HealthReport, Vote};
 use crate::http::RequestCounts;
 
-/// The present state of a pool.
+/// The current state of a pool.
 #[derive(Clone, Debug, Default)]
 pub struct PoolStatus {
-    /// In the order of the plan; a name has one line for each address, or one without an address
-    /// while it has none.
+    /// In configured order, followed by added backends. A name has one entry per address, or one
+    /// entry without an address while it is unresolved.
     pub backends: Vec<BackendStatus>,
-    /// Backends that health lets through.
+    /// The number of healthy backends that are not drained.
     pub usable: usize,
-    /// All backends.
+    /// The total number of backends.
     pub total: usize,
     /// Too few are healthy, so all are used.
     pub panic: bool,
-    /// Connections waiting for a full backend.
+    /// The number of queued connections.
     pub queued: u32,
-    /// How long the first of them has waited.
+    /// How long the oldest queued connection has waited.
     pub longest_wait: Duration,
 }
 
-/// The present state of a backend.
+/// The current state of a backend.
 #[derive(Clone, Debug)]
 pub struct BackendStatus {
-    /// As configured.
+    /// The endpoint as configured.
     pub name: Endpoint,
-    /// Where it is; `None` for a name without an address.
+    /// The resolved address; `None` for an unresolved name.
     pub address: Option<BackendAddr>,
-    /// Up, down, or why it is not used.
+    /// Whether it receives traffic.
     pub state: BackendState,
     /// Configured weight.
     pub weight: u32,
-    /// Used only when no other can be.
+    /// Used only if no primary backend is usable.
     pub backup: bool,
-    /// Connections live or being made, on this node.
+    /// Open and opening connections on this node.
     pub active: u32,
-    /// Connections of the other nodes, as they reported last.
+    /// Connections on the other nodes, as last reported.
     pub elsewhere: u32,
-    /// Most connections, or requests, that may be there at once by its limit as it is now.
+    /// The current limit on concurrent connections or requests.
     pub limit: Option<u32>,
-    /// Connections made by this node since start.
+    /// Successful connects from this node since startup.
     pub connections: u64,
-    /// Connects of this node that failed since start.
+    /// Failed connects from this node since startup.
     pub connect_failures: u64,
-    /// Requests that it got from this node since start, and how long its answers took to begin. One
-    /// without an answer counts as `5xx`.
+    /// Requests from this node since startup, with their time to first byte. A request without a
+    /// response counts as `5xx`.
     pub requests: RequestCounts,
-    /// Result of the last check in words; empty before the first.
+    /// A description of the last check result; empty before the first check.
     pub last_check: String,
-    /// What this node's checks found.
+    /// The result of this node's health checks.
     pub own: Option<HealthReport>,
-    /// What the peers' checks found.
+    /// The results of the peers' health checks.
     pub votes: Vec<Vote>,
-    /// This node checks it, and does not leave that to other nodes.
+    /// This node checks the backend instead of delegating the check to peers.
     pub checked_here: bool,
-    /// Its circuit; `None`: no breaker opens it.
+    /// The state of its circuit; `None` without a circuit breaker.
     pub circuit: Option<CircuitStatus>,
 }
 
-/// The circuit of a backend.
+/// The state of a backend's circuit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CircuitStatus {
-    /// It gets requests.
+    /// The backend receives requests.
     Closed,
-    /// It gets none but probes.
+    /// The backend receives only probes.
     Open(CircuitState),
 }
 
-/// Whether a backend takes connections, or why not.
+/// Whether a backend receives connections, or why not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BackendState {
-    /// Takes connections.
+    /// Receives connections.
     Up,
-    /// Does not answer.
+    /// Fails its health checks.
     Down,
-    /// Refused connections or failed requests, left alone for a while.
+    /// Temporarily excluded after failed connects or requests.
     Ejected,
-    /// Takes no new connections, by an operator's command.
+    /// Drained by an operator, and receives no new connections.
     Draining,
-    /// No result yet.
+    /// Has no health check result yet.
     Unchecked,
 }
 

@@ -1,8 +1,8 @@
-//! What a client may use of a backend set: the same selection (weights, panic, backups), made of
-//! the allowed backends alone, as if the others were not there.
+//! The part of a backend set that a client may use. Weights, panic mode and backups are evaluated
+//! among the allowed backends alone.
 //!
-//! Clients that may use the same backends share one order and its count of dials, so that round
-//! robin is exact among them. These orders are kept with the set and go with it.
+//! Clients with the same allowed backends share one order and one dial counter, so round robin is
+//! exact among them. These orders are cached in the set and dropped with it.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -17,20 +17,20 @@ use crate::balance::Policy;
 use crate::base::{Endpoint, Ratio};
 use crate::health::{Condition, Eligibility, select};
 
-/// Decides which backends may be used, by the configured name and by the address. For a name that
-/// has no address yet, that is the unspecified one.
+/// Decides by configured name and address whether a backend may be used. An unresolved name is
+/// passed with the unspecified address.
 pub type BackendFilter<'a> = &'a (dyn Fn(&Endpoint, SocketAddr) -> bool + Sync);
 
-/// Subsets that a backend set keeps.
+/// Maximum number of cached subsets per backend set.
 const MAX_KEPT: usize = 64;
 
-/// What a backend set is made of.
+/// The data from which a backend set and its subsets are built.
 #[derive(Debug)]
 pub(super) struct SetInputs {
     pub(super) policy: Policy,
     pub(super) panic_threshold: Ratio,
     pub(super) backends: Vec<Arc<PoolBackend>>,
-    /// Of the backends, by index.
+    /// Indexed like `backends`.
     pub(super) eligibility: Vec<Eligibility>,
     /// By index: the backend is down, but may be tried when no other backend can be used.
     pub(super) last_resort: Vec<bool>,
@@ -39,7 +39,7 @@ pub(super) struct SetInputs {
 }
 
 impl SetInputs {
-    /// Whether some backend may answer: not all that have a weight are down or ejected.
+    /// Whether any backend with a weight is neither down nor ejected.
     pub(super) fn has_hope(&self) -> bool {
         let mut weighted = self.eligibility.iter().filter(|one| one.weight > 0);
         weighted.any(|one| one.condition != Condition::Out)
@@ -75,7 +75,7 @@ impl SetInputs {
     }
 }
 
-/// Which backends may be used, one bit for each.
+/// One bit per backend, set if the backend is allowed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Mask(Box<[u64]>);
 
@@ -99,13 +99,14 @@ impl Mask {
     }
 }
 
-/// The subsets that were needed so far.
+/// The subsets that have been requested so far.
 #[derive(Debug, Default)]
 pub(super) struct SubsetCache(Mutex<HashMap<Mask, Subset>>);
 
 impl SubsetCache {
-    /// What `only` allows of `inputs`. The count of dials of a new subset begins at `start`,
-    /// anywhere: else the first client after a change would always get the same backend.
+    /// The subset of `inputs` that `only` allows. A new subset starts its round robin at the random
+    /// position `start`, so that the first client after a change does not always get the same
+    /// backend.
     pub(super) fn find(
         &self,
         inputs: &Arc<SetInputs>,
@@ -113,7 +114,7 @@ impl SubsetCache {
         start: u64,
     ) -> Subset {
         let mask = Mask::new(&inputs.backends, only);
-        // Made under the lock: else two could be made at once, each with a count of its own.
+        // Build under the lock, so that two threads cannot create separate counters for one subset.
         let mut kept = self.0.lock();
         if let Some(subset) = kept.get(&mask) {
             return subset.clone();
@@ -139,8 +140,8 @@ impl SubsetCache {
     }
 }
 
-/// What a client may use of one backend set. It says nothing of any other set: an address may have
-/// come, or belong to another name.
+/// The allowed backends of one particular backend set. It does not apply to any other set, in which
+/// addresses may have been added or moved to another name.
 #[derive(Clone, Debug)]
 pub(super) struct Subset(Arc<SubsetInner>);
 
@@ -156,14 +157,14 @@ struct SubsetInner {
 #[derive(Debug)]
 struct SubsetOrder {
     order: SelectionOrder,
-    /// Counts the dials among them.
+    /// The round-robin position within the subset.
     dials: AtomicU64,
-    /// A connection that waits for them requests permits from the cluster, for all that do.
+    /// One waiter is requesting permits on behalf of all waiters with this subset.
     requesting: AtomicBool,
 }
 
 impl Subset {
-    /// Whether this is a subset of the backend set that is made of `inputs`.
+    /// Whether this subset belongs to the backend set built from `inputs`.
     pub(super) fn is_of(&self, inputs: &Arc<SetInputs>) -> bool {
         Arc::ptr_eq(&self.0.inputs, inputs)
     }
@@ -173,13 +174,12 @@ impl Subset {
         self.0.is_empty
     }
 
-    /// The order of the allowed backends; `None` when all are: then it is the set's own.
+    /// The order of the allowed backends, or `None` if all are allowed and the set's order applies.
     pub(super) fn order(&self) -> Option<&SelectionOrder> {
         self.0.reduced.as_ref().map(|reduced| &reduced.order)
     }
 
-    /// The number of the next dial among them; `None` when all are allowed: then the pool's own
-    /// count holds.
+    /// The next round-robin position, or `None` if all backends are allowed and the pool's applies.
     pub(super) fn next_dial(&self) -> Option<u64> {
         self.0.reduced.as_ref().map(|reduced| reduced.dials.fetch_add(1, Ordering::Relaxed))
     }
@@ -190,8 +190,7 @@ impl Subset {
         self.0.reduced.as_ref().map(|reduced| &reduced.requesting)
     }
 
-    /// The same for all subsets with the same order, as long as they live; 0 when all backends are
-    /// allowed.
+    /// Identifies the subset's order while it exists; 0 if all backends are allowed.
     pub(super) fn id(&self) -> usize {
         self.0.reduced.as_ref().map_or(0, |_| Arc::as_ptr(&self.0).addr())
     }

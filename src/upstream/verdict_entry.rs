@@ -1,5 +1,4 @@
-//! A backend's entry in the register of this node's verdicts, for as long as a pool uses the
-//! backend.
+//! A backend's entry in this node's verdict table, kept while a pool uses the backend.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -7,8 +6,8 @@ use std::time::Instant;
 use crate::base::BackendKey;
 use crate::health::{CheckResult, HealthReport, LocalVerdicts};
 
-/// Shared between a pool and the one that replaces it, so that a reload does not make peers forget
-/// the verdict; the last drop removes it.
+/// Shared between a pool and its replacement, so that peers do not lose the verdict on a reload.
+/// The entry is removed on drop.
 #[derive(Debug)]
 pub(super) struct VerdictEntry {
     verdicts: Arc<LocalVerdicts>,
@@ -24,7 +23,7 @@ impl VerdictEntry {
         &self.key
     }
 
-    /// The backend is checked, by this node or by others.
+    /// Registers the backend as health-checked, by this node or by peers.
     pub(super) fn enroll(&self) {
         self.verdicts.enroll(&self.key);
     }
@@ -33,7 +32,7 @@ impl VerdictEntry {
         self.verdicts.record(&self.key, now, seen);
     }
 
-    /// Others have seen it change since this node checked it.
+    /// Discards the local verdict because peers have seen a change since the last local check.
     pub(super) fn outdate(&self) {
         self.verdicts.outdate(&self.key);
     }

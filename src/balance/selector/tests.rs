@@ -84,7 +84,7 @@ fn retries_of_round_robin_are_shared_by_weight() {
             counts[order.next().unwrap()] += 1;
         }
     }
-    // 20 000 in all, by weights 1, 1, 2.
+    // 20,000 in total, split 1:1:2.
     let near = |count: u32, wanted: u32| count.abs_diff(wanted) < 300;
     assert!(near(counts[1], 5_000) && near(counts[2], 5_000), "{counts:?}");
     assert!(near(counts[3], 10_000), "{counts:?}");
@@ -132,7 +132,7 @@ fn a_hashed_client_stays_and_only_the_leavers_clients_move() {
         let new = fewer[after.candidates(seed(client), &idle).next().unwrap()].id;
         if old == all[4].id {
             moved += 1;
-            // And they move to what would have been their retry.
+            // They move to the backend that a retry would have used.
             let retry = before.candidates(seed(client), &idle).nth(1).unwrap();
             assert_eq!(new, all[retry].id);
         } else {
@@ -163,7 +163,7 @@ fn one_client_with_all_the_load_is_bounded() {
     assert!(most >= 1250, "{:?}", loads.0);
 }
 
-/// Backends that also fail, are slow, or came up a moment ago.
+/// Backends with failures, latencies or a slow start.
 #[derive(Clone, Default)]
 struct Odd {
     loads: Vec<u32>,
@@ -190,7 +190,7 @@ impl Loads for Odd {
     }
 }
 
-/// First choices of 30 000 connections that all find the same.
+/// First choices of 30,000 connections that all see the same loads.
 fn shares(policy: Policy, weights: &[u32], loads: &Odd) -> Vec<u32> {
     let selector = Selector::new(policy, &backends(weights));
     let mut counts = vec![0; weights.len()];
@@ -286,17 +286,17 @@ fn alike_backends_are_drawn_by_weight_however_little_they_differ() {
 fn a_backend_that_came_up_a_moment_ago_does_not_get_everything() {
     let loads = Odd { loads: vec![0, 50, 50, 50], warming: Some(0), ..Odd::default() };
     let warming = shares(Policy::LeastConnections, &[10, 100, 100, 100], &loads);
-    // Half as many again as its 10 of 310.
+    // 1.5 times its share of 10/310.
     assert!(warming[0].abs_diff(30_000 * 15 / 310) < 150, "{warming:?}");
-    // And something where nobody has much to do.
+    // It also gets traffic in an idle pool.
     let loads = Odd { loads: vec![0; 4], warming: Some(0), ..Odd::default() };
     for policy in [Policy::LeastConnections, Policy::PowerOfTwo, Policy::PeakEwma] {
         let warming = shares(policy, &[10, 100, 100, 100], &loads)[0];
         assert!((300..1600).contains(&warming), "{policy:?}: {warming}");
     }
-    // But no more than its weight of now, though all others are busy.
+    // It gets no more than its current weight allows, even if the others are busy.
     let loads = Odd { loads: vec![6, 50, 50, 50], warming: Some(0), ..Odd::default() };
     assert_eq!(shares(Policy::LeastConnections, &[10, 100, 100, 100], &loads)[0], 0);
-    // Where there is no other it is used all the same.
+    // As the only backend, it is always used.
     assert_eq!(shares(Policy::LeastConnections, &[10], &loads), [30_000]);
 }

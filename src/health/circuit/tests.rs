@@ -11,7 +11,7 @@ fn tripped(now: Instant) -> Circuit {
     circuit
 }
 
-/// A node that uses the backend, and saw it fail at that time.
+/// A node that uses the backend and saw it fail at `at`.
 fn failing(at: Instant) -> Stance {
     Stance { uses: true, failed: Some(at), cured: None }
 }
@@ -61,7 +61,7 @@ fn a_probe_that_never_ends_is_given_up_and_its_late_result_says_nothing() {
     assert!(!circuit.is_open());
 }
 
-/// The fault was: a client that stopped in its upload kept a good backend out for a minute.
+/// A client that stalls in its upload must not keep a healthy backend out for a minute.
 #[test]
 fn a_probe_that_tells_nothing_keeps_the_next_one_back_no_longer_than_a_failure() {
     let now = time::now() + OPEN_FOR;
@@ -87,7 +87,7 @@ fn a_client_that_goes_away_during_the_probe_leaves_it_to_the_next() {
     let probe = circuit.begin_probe(now).unwrap();
     circuit.end_probe(probe, now + SECOND / 10, None, OPEN_FOR);
     let probe = circuit.begin_probe(now + SECOND / 10).expect("the next client's");
-    // A backend that keeps its clients waiting until they give up does not get one after the other.
+    // A backend that makes clients give up does not receive one probe after another.
     let gone = now + 5 * SECOND;
     circuit.end_probe(probe, gone, None, OPEN_FOR);
     assert_eq!(circuit.next_probe(), Some(gone + OPEN_FOR));
@@ -124,9 +124,9 @@ fn a_probe_of_one_node_closes_the_circuits_of_all_and_voids_what_failed_before()
     assert!(!circuit.apply_peers(cure, &[cured, failing(now)], OPEN_FOR));
     assert!(!circuit.is_open());
     assert_eq!(circuit.stance(cure).failed, None);
-    // A peer that has not heard of it yet does not open it again.
+    // A peer with an outdated report does not reopen it.
     assert!(!circuit.apply_peers(cure, &[failing(now), failing(now)], OPEN_FOR));
-    // Failures after it count.
+    // Later failures count.
     let again = cure + SECOND;
     assert!(circuit.apply_peers(again, &[failing(again), failing(again)], OPEN_FOR));
     assert!(circuit.trip(again, String::new(), OPEN_FOR));

@@ -1,14 +1,13 @@
-//! The messages of `grpc.health.v1.Health/Check`, as they stand in the body of a request and of its
-//! answer: five bytes, and a message of Protocol Buffers
-//! (<https://github.com/grpc/grpc/blob/master/doc/health-checking.md>).
+//! Request and response bodies of `grpc.health.v1.Health/Check`: a 5-byte prefix and a protobuf
+//! message (<https://github.com/grpc/grpc/blob/master/doc/health-checking.md>).
 
 use super::Finding;
 
-/// Asks for `service`; empty: for the server as a whole.
+/// The request body that queries `service`. An empty name queries the whole server.
 pub fn grpc_health_request(service: &str) -> Vec<u8> {
     let mut message = Vec::with_capacity(service.len() + 3);
     if !service.is_empty() {
-        // Field 1, a text.
+        // Field 1, length-delimited.
         message.push(0x0a);
         write_varint(&mut message, service.len());
         message.extend_from_slice(service.as_bytes());
@@ -19,7 +18,7 @@ pub fn grpc_health_request(service: &str) -> Vec<u8> {
     framed
 }
 
-/// What the body of the answer says. Only SERVING is healthy.
+/// Interprets the response body. Only `SERVING` is healthy.
 pub fn read_grpc_health(body: &[u8]) -> Finding {
     let message = match body {
         [0, a, b, c, d, message @ ..] => {
@@ -38,7 +37,7 @@ pub fn read_grpc_health(body: &[u8]) -> Finding {
     }
 }
 
-/// Field 1, a number; 0 when it is left out. `None`: it is no message.
+/// The varint in field 1, which defaults to 0. Returns `None` if the message is malformed.
 fn status(mut message: &[u8]) -> Option<u64> {
     let mut status = 0;
     while !message.is_empty() {
@@ -109,7 +108,7 @@ mod tests {
         assert_eq!(said(&[8, 3]), "down: SERVICE_UNKNOWN");
         assert!(said(&[]).starts_with("down: UNKNOWN"));
         assert_eq!(said(&[8, 0x80, 1]), "down: unknown serving status 128");
-        // Fields of later versions of the protocol.
+        // Unknown fields from later protocol versions.
         assert_eq!(said(&[0x12, 2, 8, 2, 0x18, 9, 0x25, 1, 2, 3, 4, 8, 1]), "SERVING");
         for broken in [&[8][..], &[0x12, 9, 1], &[0], &[0x0f], &[0xff; 12]] {
             assert!(said(broken).contains("invalid HealthCheckResponse"), "{broken:?}");

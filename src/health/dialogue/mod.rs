@@ -1,6 +1,6 @@
-//! Checks that speak: what to say to a server, and what its answers mean. Pure: each dialogue is fed
-//! the bytes that have come, and says what to send. What a server sends is anybody's: every reader
-//! here takes any bytes without a panic, and whoever feeds it bounds how many there are.
+//! Protocol-aware health checks, without I/O. Each dialogue is fed the received bytes and returns
+//! the bytes to send. Server input is untrusted: every parser accepts any bytes without panicking,
+//! and the caller bounds their number.
 
 mod grpc;
 mod mysql;
@@ -17,46 +17,46 @@ use postgresql::PostgresqlStartup;
 use redis::RedisPing;
 use text::TextExchange;
 
-/// Most characters of a server's own words that are shown.
+/// Maximum number of characters shown from a server's message.
 const MOST_SHOWN: usize = 160;
 
-/// A conversation with a server, from the connect to its end.
+/// The message exchange of one health check.
 pub trait Dialogue: Send {
-    /// What is sent first; empty when the server begins.
+    /// The bytes to send first; empty if the server speaks first.
     fn opening(&self) -> Vec<u8>;
 
-    /// Reads `received`: all that has come and was not used by an earlier step.
+    /// Processes `received`, which contains all bytes that earlier steps have not consumed.
     fn read(&mut self, received: &[u8]) -> Step;
 }
 
 /// What to do next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// So many bytes are done with; this is sent, if it is anything, and then more has to come.
+    /// Consume `used` bytes, write `send` if it is not empty, and read more.
     Continue {
-        /// Bytes that are done with.
+        /// The number of bytes consumed.
         used: usize,
         /// What to send.
         send: Vec<u8>,
     },
-    /// It is known how the server is; this is sent to end its session in order.
+    /// The check has a result. Writing `send` closes the session gracefully.
     End {
         /// What to send.
         send: Vec<u8>,
-        /// What the answers mean.
+        /// The result.
         finding: Finding,
     },
 }
 
-/// What a server's answers mean, with the reason in words.
+/// The result of a dialogue, with a description for operators.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Finding {
-    /// It serves.
+    /// The server is healthy.
     Up(String),
-    /// It does not.
+    /// The server is unhealthy.
     Down(String),
-    /// It has as many connections as it takes: it serves those, and will take others when some end.
-    /// That makes it neither up nor down.
+    /// The server is at its connection limit. It still serves existing clients, so this counts as
+    /// neither up nor down.
     Full(String),
 }
 
@@ -68,7 +68,7 @@ impl Step {
     }
 }
 
-/// The dialogue of `kind`; `None`: its check is none.
+/// The dialogue for `kind`, or `None` for TCP, HTTP and gRPC checks.
 pub fn dialogue(kind: &CheckKind) -> Option<Box<dyn Dialogue>> {
     Some(match kind {
         CheckKind::Tcp | CheckKind::Http { .. } | CheckKind::Grpc { .. } => return None,
@@ -83,7 +83,7 @@ pub fn dialogue(kind: &CheckKind) -> Option<Box<dyn Dialogue>> {
     })
 }
 
-/// What a server has written, as text that harms no table and no terminal.
+/// Converts server output to bounded text that is safe for tables and terminals.
 pub fn shown(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(&bytes[..bytes.len().min(4 * MOST_SHOWN)]);
     let plain = |c: char| if steers(c) { ' ' } else { c };
@@ -100,7 +100,7 @@ fn demands_tls(message: &str) -> bool {
         .any(|phrase| message.contains(phrase))
 }
 
-/// The bytes before the first zero, and those behind it.
+/// Splits at the first NUL byte.
 fn until_zero(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let end = bytes.iter().position(|&byte| byte == 0)?;
     Some((&bytes[..end], &bytes[end + 1..]))

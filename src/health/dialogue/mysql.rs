@@ -1,9 +1,10 @@
-//! MySQL and MariaDB: the server's greeting, a login without a password, a statement that does nothing,
-//! COM_QUIT. A node of a Galera cluster that is not ready lets everybody in, and refuses every statement.
+//! MySQL and MariaDB: reads the greeting, logs in without a password, runs a no-op statement and
+//! sends `COM_QUIT`. The statement detects a Galera node that is not ready, which accepts logins
+//! but rejects all queries.
 //!
-//! A connection that ends before the login counts as an error of this host, and after
-//! `max_connect_errors` of them the server refuses the host, clients of ours included. A login that
-//! succeeds sets the count back.
+//! The login is needed because a connection that closes earlier counts toward `max_connect_errors`.
+//! The server then blocks this host, including proxied clients. A successful login resets the
+//! count.
 //!
 //! A server that requires TLS rejects the plaintext login. The check then reconnects, sends
 //! [`MysqlTlsRequest`] and logs in over TLS.
@@ -16,16 +17,16 @@ use super::{Dialogue, Finding, Step, demands_tls, shown, until_zero};
 const CAPABILITIES: u32 = 0x0000_0001 | 0x0000_0200 | 0x0000_8000 | 0x0008_0000;
 /// The capability flag for TLS.
 const CLIENT_SSL: u32 = 0x0000_0800;
-/// Longest packet that this side takes.
+/// The maximum packet size advertised to the server.
 const MOST_PACKET: u32 = 1 << 24;
-/// Longest packet that is read.
+/// The maximum size of a packet that is parsed.
 const MOST_ANSWER: usize = 16 * 1024;
-/// utf8mb3, which every version has.
+/// utf8mb3, which every version supports.
 const CHARSET: u8 = 33;
-/// `COM_QUERY`. Needs no rights, and has no result but that it was done.
+/// A `COM_QUERY` that needs no privileges and returns no rows.
 const NOTHING: &[u8] = b"\x03DO 1";
 const COM_QUIT: &[u8] = b"\x01";
-/// The server, or this user, has as many connections as may be.
+/// Error codes for the server's and the user's connection limits.
 const TOO_MANY: [u16; 3] = [1040, 1203, 1226];
 /// `ER_SECURE_TRANSPORT_REQUIRED`.
 const TLS_REQUIRED: u16 = 3159;
@@ -57,7 +58,7 @@ impl Dialogue for MysqlTlsRequest {
 
 pub(crate) struct MysqlLogin {
     user: String,
-    /// The server's version, by its greeting.
+    /// The server version from the greeting.
     version: Option<String>,
     switched: bool,
     logged_in: bool,
@@ -91,7 +92,7 @@ impl MysqlLogin {
         self.offers_tls && self.may_require_tls
     }
 
-    /// `HandshakeResponse41` with an empty answer to the server's challenge.
+    /// `HandshakeResponse41` with an empty auth response.
     fn login(&self) -> Vec<u8> {
         let mut out = login_prefix(CAPABILITIES | if self.is_encrypted { CLIENT_SSL } else { 0 });
         out.extend(self.user.bytes().chain([0]));
@@ -132,7 +133,7 @@ impl Dialogue for MysqlLogin {
                 answer(&self.login())
             }
             (_, None) => down("not a MySQL response"),
-            // Each command begins to count anew.
+            // Sequence numbers restart with each command.
             (0, Some(_)) if !std::mem::replace(&mut self.logged_in, true) => {
                 Step::Continue { used, send: framed(0, NOTHING) }
             }
@@ -140,7 +141,7 @@ impl Dialogue for MysqlLogin {
                 send: framed(0, COM_QUIT),
                 finding: Finding::Up(format!("logged in, {version}")),
             },
-            // The user has another way to log in, which takes an empty answer as well.
+            // An auth switch request. The other method also accepts an empty response.
             (0xfe, _) if !std::mem::replace(&mut self.switched, true) => answer(&[]),
             _ if self.logged_in => down("not a MySQL response"),
             _ => Step::end(Finding::Down(format!(
@@ -167,10 +168,10 @@ fn offers_tls(greeting: &[u8]) -> bool {
     flags.is_some_and(|flags| u32::from(u16::from_le_bytes(*flags)) & CLIENT_SSL != 0)
 }
 
-/// No answer to what is asked here is so long.
+/// The packet is larger than any valid response to this check.
 struct TooLong;
 
-/// The first packet, when all of it has come: its number and its content.
+/// The sequence number and payload of the first packet, once it is complete.
 fn packet(bytes: &[u8]) -> Result<Option<(u8, &[u8])>, TooLong> {
     let Some((head, rest)) = bytes.split_first_chunk::<4>() else { return Ok(None) };
     let length = u32::from_le_bytes([head[0], head[1], head[2], 0]) as usize;
@@ -185,13 +186,13 @@ fn framed(number: u8, content: &[u8]) -> Vec<u8> {
     [&[a, b, c, number], content].concat()
 }
 
-/// What an error means; `rest` is its packet without the first byte.
+/// Classifies an error packet. `rest` is its payload after the 0xff marker.
 fn judge_error(rest: &[u8]) -> Finding {
     let Some((code, text)) = rest.split_first_chunk::<2>() else {
         return Finding::Down("error packet without an error code".to_owned());
     };
     let code = u16::from_le_bytes(*code);
-    // The state is missing as long as the server does not know what its client speaks.
+    // The SQLSTATE is absent until the server knows the client's capabilities.
     let text = text.strip_prefix(b"#").and_then(|text| text.get(5..)).unwrap_or(text);
     let text = format!("error {code}: {}", shown(text));
     if TOO_MANY.contains(&code) {

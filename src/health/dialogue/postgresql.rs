@@ -1,18 +1,18 @@
-//! PostgreSQL: a startup message, and Terminate when it has let us in. A server that asks for a
-//! password serves, and hears no more of us: psql ends such a session the same way, and the server
-//! writes nothing about it into its log.
+//! PostgreSQL: sends a startup message, and Terminate after a successful login. A server that
+//! requests a password is healthy, and the check just disconnects. psql does the same, and the
+//! server does not log it.
 //!
 //! The messages: <https://www.postgresql.org/docs/current/protocol-message-formats.html>.
 
 use super::{Dialogue, Finding, Step, demands_tls, shown, until_zero};
 
-/// 3.0.
+/// Protocol version 3.0.
 const VERSION: u32 = 196_608;
 const TERMINATE: [u8; 5] = [b'X', 0, 0, 0, 4];
-/// Longest message that a server sends before it takes queries. As libpq has it, what seems to be
-/// longer is an error as text: so a server says that it could not start a process for us.
+/// Maximum message size during startup. As in libpq, a larger length indicates a plain-text error,
+/// which is how a server reports that it could not fork.
 const MOST_MESSAGE: usize = 30_000;
-/// Longest line of text that is waited for.
+/// Maximum length of such a plain-text error.
 const MOST_TEXT: usize = 1024;
 
 pub(super) struct PostgresqlStartup {
@@ -53,7 +53,7 @@ impl Dialogue for PostgresqlStartup {
             used += 1 + length;
             match kind {
                 b'E' => return Step::end(judge_error(content)),
-                // `AuthenticationOk`; every other one asks for something.
+                // Anything but `AuthenticationOk` requests credentials.
                 b'R' if content != [0; 4] => {
                     return Step::end(Finding::Up("password requested".to_owned()));
                 }
@@ -72,7 +72,7 @@ impl Dialogue for PostgresqlStartup {
     }
 }
 
-/// Reads an error that is no message but a line of text; `used` bytes came before it.
+/// Reads a plain-text error that follows `used` consumed bytes.
 fn read_text(bytes: &[u8], used: usize) -> Step {
     let Some(text) = bytes.strip_prefix(b"E") else {
         return Step::end(Finding::Down("not a PostgreSQL response".to_owned()));
@@ -83,7 +83,7 @@ fn read_text(bytes: &[u8], used: usize) -> Step {
     }
 }
 
-/// What an error means: its fields have a letter each, `C` for the SQLSTATE and `M` for the text.
+/// Classifies an ErrorResponse by its fields `C` (SQLSTATE) and `M` (message).
 fn judge_error(content: &[u8]) -> Finding {
     let (mut state, mut text, mut rest) = (&b""[..], &b""[..], content);
     while let Some((field, after)) = rest.split_first()
@@ -99,12 +99,12 @@ fn judge_error(content: &[u8]) -> Finding {
     let text = shown(text);
     match state {
         b"53300" => Finding::Full(text),
-        // It would let others in: as `pg_isready` sees it, who we are is not its fault.
+        // As for `pg_isready`, a wrong user or database does not make the server unhealthy.
         b"3D000" | b"42501" => Finding::Up(format!("accepting connections: {text}")),
         state if state.starts_with(b"28") => Finding::Up(format!("accepting connections: {text}")),
         // PostgreSQL reports this as 28000, but PgBouncer and CockroachDB use 08P01.
         _ if demands_tls(&text) => Finding::Up(format!("accepting connections: {text}")),
-        // Mostly 57P03: it is starting up, shutting down, or recovering.
+        // Usually 57P03: starting up, shutting down or recovering.
         state => Finding::Down(format!("{text} ({})", shown(state))),
     }
 }

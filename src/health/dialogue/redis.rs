@@ -1,11 +1,11 @@
-//! Redis and what speaks like it: AUTH where there is a password, PING, QUIT, one answer after the
-//! other (RESP, <https://redis.io/docs/latest/develop/reference/protocol-spec/>).
+//! Redis and compatible servers: sends AUTH if a password is set, then PING and QUIT, one at a time
+//! (RESP, <https://redis.io/docs/latest/develop/reference/protocol-spec/>).
 
 use super::{Dialogue, Finding, Step, shown};
 use crate::base::redact::echoes;
 use crate::health::plan::Password;
 
-/// Longest line that can be an answer to what is asked here.
+/// Maximum length of a reply line.
 const MOST_LINE: usize = 4096;
 
 /// Error codes that are safe to show when the rest of a reply is not.
@@ -15,7 +15,7 @@ const ERROR_CODES: [&str; 7] =
 pub(super) struct RedisPing {
     password: Option<Password>,
     auth: Option<Vec<u8>>,
-    /// The answer to AUTH has not come yet.
+    /// The reply to AUTH is outstanding.
     authenticating: bool,
 }
 
@@ -61,7 +61,7 @@ impl Dialogue for RedisPing {
     }
 }
 
-/// What the answer to PING means, or that to AUTH when it was refused.
+/// Classifies the reply to PING, or to a rejected AUTH.
 fn judge(line: &[u8], printable: impl Fn(&[u8]) -> String) -> Finding {
     let Some(error) = line.strip_prefix(b"-") else {
         return match line {
@@ -82,7 +82,7 @@ fn judge(line: &[u8], printable: impl Fn(&[u8]) -> String) -> Finding {
     }
 }
 
-/// Whether a server without a password complains that it was given one.
+/// Whether the server rejected AUTH because it has no password configured.
 fn needs_none(line: &[u8]) -> bool {
     let text = shown(line);
     text.contains("no password is set") || text.contains("without any password configured")

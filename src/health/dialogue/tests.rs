@@ -3,7 +3,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::health::plan::Password;
 
-/// Feeds `answers` one byte more at a time; what was sent in all, and what was found.
+/// Feeds `answers` one byte at a time. Returns everything that was sent, and the result.
 fn converse(kind: &CheckKind, answers: &[&[u8]]) -> (Vec<Vec<u8>>, Option<Finding>) {
     let mut dialogue = dialogue(kind).unwrap();
     let mut sent: Vec<Vec<u8>> = Some(dialogue.opening()).into_iter().collect();
@@ -92,7 +92,7 @@ fn what_keeps_redis_from_serving_is_said() {
     assert!(down(None, &[b'x'; 5000]).contains("not a Redis response"));
     let full = found(&redis(None), &[b"-ERR max number of clients reached\r\n"]);
     assert!(matches!(full, Finding::Full(_)));
-    // A password where none is set: the node was changed, or is about to be.
+    // The server has no password, for example during a configuration change.
     let unset =
         b"-ERR AUTH <password> called without any password configured for the default user.\r\n";
     assert_eq!(found(&redis(Some("a")), &[unset, b"+PONG\r\n"]), Finding::Up("PONG".into()));
@@ -156,7 +156,7 @@ fn the_errors_of_mysql_mean_down_except_for_too_many_connections() {
     let denied = mysql_error(2, 1045, "#28000Access denied for user 'check'@'10.0.0.1'");
     let down = found(&mysql(), &[&greeting, &denied]);
     assert!(matches!(down, Finding::Down(text) if text.starts_with("error 1045: Access denied")));
-    // A node of Galera that has lost its cluster lets everybody in.
+    // A Galera node that has lost its cluster still accepts logins.
     let apart = mysql_error(1, 1047, "#08S01WSREP has not yet prepared node for application use");
     let down = found(&mysql(), &[&greeting, &mysql_packet(2, &[0; 7]), &apart]);
     assert!(matches!(down, Finding::Down(text) if text.starts_with("error 1047: WSREP")));
@@ -181,7 +181,7 @@ fn postgresql_is_asked_in_and_told_to_end() {
     assert_eq!(sent, [&startup[..], b"X\0\0\0\x04"]);
     assert_eq!(startup.len(), 0x3e);
     assert_eq!(finding, Some(Finding::Up("ready for queries".into())));
-    // A password is asked for: nothing more is sent.
+    // After a password request, nothing more is sent.
     let (sent, finding) = converse(&postgresql(), &[&pg(b'R', b"\0\0\0\x0aSCRAM-SHA-256\0\0")]);
     assert_eq!((sent.len(), finding), (1, Some(Finding::Up("password requested".into()))));
 }
@@ -212,8 +212,8 @@ fn a_servers_words_harm_no_terminal() {
 }
 
 proptest! {
-    /// Whatever comes, in whatever pieces: no panic, never more used than there is, and the pieces
-    /// change nothing.
+    /// For any input and any split, parsers do not panic, consume no more than they were given, and
+    /// reach the same result.
     #[test]
     fn any_bytes_are_read_safely_and_alike_in_pieces(
         begins in 0..6_usize,

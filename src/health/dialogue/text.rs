@@ -1,4 +1,4 @@
-//! Any protocol: something is sent, and the answer must hold something.
+//! A generic check that sends fixed bytes and expects a substring in the response.
 
 use super::{Dialogue, Finding, Step};
 
@@ -23,7 +23,7 @@ impl Dialogue for TextExchange {
         if length == 0 || received.windows(length).any(|window| window == self.expect) {
             return Step::end(Finding::Up("response matches".to_owned()));
         }
-        // Its beginning may have come already.
+        // Keep a tail that could be the start of a match.
         Step::Continue { used: received.len().saturating_sub(length - 1), send: Vec::new() }
     }
 }

@@ -1,4 +1,4 @@
-//! The formats of a line. Fields keep their names and order; new ones are added at the end.
+//! The access log formats. Fields keep their names and order, and new ones are added at the end.
 
 use std::borrow::Cow;
 use std::fmt::{self, Display, Write as _};
@@ -12,7 +12,7 @@ use crate::base::time;
 use crate::proxy::http::RequestTexts;
 use crate::proxy::plan::AccessLogFormat;
 
-/// Appends the line of `record`, with its end of line.
+/// Appends the line for `record`, including the newline.
 pub(super) fn line(format: AccessLogFormat, record: &Record, out: &mut Vec<u8>) {
     let Record { rule, client, listener, wait, connect, total, up, down, attempts, .. } = record;
     let [handshake, wait, connect, total] = [record.handshake, *wait, *connect, *total].map(Ms);
@@ -73,14 +73,14 @@ pub(super) fn line(format: AccessLogFormat, record: &Record, out: &mut Vec<u8>) 
             )
             .and_then(|()| match request {
                 Some(request) => writeln!(out, "{}", CombinedRequest(request, *down)),
-                // Three words, as parsers want, and no status, for none was sent.
+                // Parsers expect three words in the request field. A TCP session has no status.
                 None => writeln!(out, "\"TCP {listener} -\" - {down} \"{backend}\" \"{reason}\""),
             })
         }
     };
 }
 
-/// The fields of a request, behind those of a session.
+/// The JSON fields of a request, which follow those of a session.
 struct JsonRequest<'a>(Option<&'a RequestDetails>);
 
 impl Display for JsonRequest<'_> {
@@ -104,12 +104,12 @@ impl Display for JsonRequest<'_> {
             version.number(),
             json(*grpc_status),
         )?;
-        // Few answers have one.
+        // Omitted when absent, because few responses are compressed.
         encoding.map_or(Ok(()), |encoding| write!(f, ",\"encoding\":\"{encoding}\""))
     }
 }
 
-/// The same as `key=value`.
+/// The `key=value` fields of a request.
 struct TextRequest<'a>(Option<&'a RequestDetails>);
 
 impl Display for TextRequest<'_> {
@@ -136,7 +136,7 @@ impl Display for TextRequest<'_> {
     }
 }
 
-/// What the combined log format has behind the date; with the bytes sent.
+/// The part of the combined log format after the date. The second field is the bytes sent.
 struct CombinedRequest<'a>(&'a RequestDetails, u64);
 
 impl Display for CombinedRequest<'_> {
@@ -147,13 +147,13 @@ impl Display for CombinedRequest<'_> {
         let line = if texts.method().is_empty() { None } else { Some(&*line) };
         let (referer, user_agent) = (some(&referer), some(texts.user_agent()));
         let [line, referer, user_agent] = [line, referer, user_agent].map(Escaped);
-        // Who had no answer is logged as who did not wait for one: tools know this status.
+        // Without a response, log nginx's 499 (client closed request), which log tools recognize.
         let status = if *status == 0 { 499 } else { *status };
         write!(f, "\"{line}\" {status} {} \"{referer}\" \"{user_agent}\"", self.1)
     }
 }
 
-/// A text within quotes, as nginx escapes it; a dash for none.
+/// Text for a quoted field, escaped as nginx does it, or a dash.
 struct Escaped<'a>(Option<&'a str>);
 
 impl Display for Escaped<'_> {
@@ -166,7 +166,7 @@ impl Display for Escaped<'_> {
     }
 }
 
-/// A text, if there is one.
+/// `None` if `text` is empty.
 fn some(text: &str) -> Option<&str> {
     Some(text).filter(|text| !text.is_empty())
 }
@@ -220,7 +220,7 @@ impl Display for Quoted<'_> {
     }
 }
 
-/// A text without blanks and quotes, which would be taken for the next field; a dash for none.
+/// Text with spaces, quotes and brackets replaced so that it stays one field, or a dash.
 struct OneWord<'a>(Option<&'a str>);
 
 impl Display for OneWord<'_> {
@@ -233,7 +233,7 @@ impl Display for OneWord<'_> {
     }
 }
 
-/// Milliseconds, to the microsecond.
+/// Formats milliseconds with three decimals.
 struct Ms(Duration);
 
 impl Display for Ms {
@@ -243,7 +243,7 @@ impl Display for Ms {
     }
 }
 
-/// Milliseconds since 1970 as `21/Nov/2026:04:00:00 +0000`.
+/// Formats Unix milliseconds as `21/Nov/2026:04:00:00 +0000`.
 struct Clf(u64);
 
 impl Display for Clf {

@@ -6,15 +6,15 @@ use crate::http::message::Version;
 use crate::proxy::Outcome;
 use crate::proxy::http::RequestTexts;
 
-/// One session that has ended, or one request.
+/// A finished session or request.
 #[derive(Clone, Debug)]
 pub(crate) struct Record {
-    /// When it ended, milliseconds since 1970.
+    /// The end time in Unix milliseconds.
     pub(crate) ended_ms: u64,
     pub(crate) rule: RuleName,
     pub(crate) client: ClientAddr,
     pub(crate) listener: ListenAddr,
-    /// The last one tried; `None` when none was.
+    /// The last backend tried, if any.
     pub(crate) backend: Option<BackendAddr>,
     pub(crate) handshake: Duration,
     pub(crate) wait: Duration,
@@ -22,47 +22,47 @@ pub(crate) struct Record {
     pub(crate) total: Duration,
     pub(crate) up: u64,
     pub(crate) down: u64,
-    /// Backends tried.
+    /// Number of backends tried.
     pub(crate) attempts: u32,
     pub(crate) outcome: Outcome,
-    /// Where TLS was looked at, or something was wrong.
+    /// Present for TLS connections and for errors that have details.
     pub(crate) tls: Option<Box<TlsDetails>>,
-    /// `None`: a session.
+    /// `None` for a TCP session.
     pub(crate) request: Option<Box<RequestDetails>>,
 }
 
-/// What a request has beyond a session.
+/// The additional fields of an HTTP request.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RequestDetails {
     pub(crate) texts: RequestTexts,
-    /// `None`: it took none. Empty: the rule's own backends.
+    /// `None` if no route matched, and empty for the rule's own backends.
     pub(crate) route: Option<Arc<str>>,
-    /// The user that was authenticated, or was not, as the status says.
+    /// The user name. The status shows whether authentication succeeded.
     pub(crate) user: Option<Box<str>>,
     pub(crate) version: Version,
-    /// 0: it had no answer. 499: the client went before it had an answer, as nginx logs it.
+    /// 0 if no response was sent, and 499 if the client disconnected first, as in nginx.
     pub(crate) status: u16,
-    /// How a call of gRPC has ended.
+    /// The final status of a gRPC call.
     pub(crate) grpc_status: Option<&'static str>,
-    /// Why it ended so.
+    /// The `reason` label.
     pub(crate) reason: &'static str,
-    /// From its head to the beginning of the answer.
+    /// Time from the request headers to the start of the response.
     pub(crate) first_byte: Duration,
-    /// The coding in which this node has compressed the answer.
+    /// The content encoding, if this node compressed the response.
     pub(crate) encoding: Option<&'static str>,
 }
 
-/// What TLS has shown of a session, and what was wrong.
+/// The TLS details of a session, and any error text.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TlsDetails {
-    /// The version that was agreed on; `None`: nothing was, or not here.
+    /// The negotiated version; `None` for passthrough or a failed handshake.
     pub(crate) version: Option<&'static str>,
-    /// The name that the client asked for.
+    /// The SNI name.
     pub(crate) server_name: Option<Box<str>>,
-    /// The client's identity, by its certificate.
+    /// The identity from the client certificate.
     pub(crate) identity: Option<Box<str>>,
-    /// The rule of `authorization` that left no backend for it, or `default`.
+    /// The `authorization` entry that denied the client, or `default`.
     pub(crate) denied_by: Option<Box<str>>,
-    /// What was wrong with its PROXY header or its TLS, or with the connect to its backend.
+    /// The error in the PROXY header, the TLS session or the backend connect.
     pub(crate) fault: Option<Box<str>>,
 }

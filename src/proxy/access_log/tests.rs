@@ -151,7 +151,7 @@ fn a_writer_that_cannot_keep_up_costs_lines_and_not_time() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("pipe");
     let (read, write) = io::pipe().unwrap();
-    // A pipe that nobody reads stands for a disk that hangs.
+    // A pipe without a reader simulates a hanging disk.
     let plan = AccessLogPlan { output: AccessLogOutput::File(path), format: AccessLogFormat::Text };
     let queue = Arc::new(LogQueue::default());
     let output = File::from(std::os::fd::OwnedFd::from(write));
@@ -163,7 +163,7 @@ fn a_writer_that_cannot_keep_up_costs_lines_and_not_time() {
     }
     let dropped = log.dropped();
     assert!(dropped >= PUSHED - 2 * MAX_QUEUED as u64 && dropped < PUSHED, "{dropped} dropped");
-    // The writer meets a broken pipe and ends.
+    // The writer gets a broken pipe and exits.
     drop(read);
     drop(log);
 }
@@ -179,7 +179,7 @@ fn an_output_that_nobody_reads_holds_up_neither_start_nor_end() {
         let output = AccessLogOutput::File(path);
         let log = AccessLog::open(&AccessLogPlan { output, format: AccessLogFormat::Json });
         let log = log.unwrap();
-        // More than a pipe holds.
+        // More than the pipe's capacity.
         for _ in 0..10_000 {
             log.push(record(Reason::Ok, None));
         }

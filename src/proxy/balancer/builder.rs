@@ -1,4 +1,4 @@
-//! How a library balancer is described and started.
+//! Configures and starts a [`Balancer`].
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -19,11 +19,11 @@ use crate::traffic::{
 };
 use crate::upstream::{BackendPlan, Pool, PoolDeps, PoolPlan, QueuePlan};
 
-/// Describes a [`Balancer`].
+/// Configures a [`Balancer`].
 #[derive(Clone, Debug)]
 pub struct BalancerBuilder {
     pool: PoolPlan,
-    /// Tokens per second, and how many can be saved.
+    /// Tokens per second, and the burst size.
     rate: Option<(f64, f64)>,
     client_bandwidth: Rates,
     idle_timeout: Duration,
@@ -33,37 +33,37 @@ pub struct BalancerBuilder {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// Its checks need one.
+    /// There is no Tokio runtime to run the health checks.
     #[error("no Tokio runtime; start the balancer from within a runtime")]
     NoRuntime,
     /// No backend was given.
     #[error("no backends; add at least one")]
     NoBackend,
-    /// The same backend again.
+    /// A backend was listed twice.
     #[error("backend `{0}` is listed twice")]
     Twice(Endpoint),
-    /// No connection can be made to port 0.
+    /// A backend has port 0.
     #[error("backend `{0}` has port 0")]
     NoPort(Endpoint),
-    /// No token bucket.
+    /// The rate limit is invalid.
     #[error(
         "invalid rate limit (rate {rate}, burst {burst}); the rate must be above 0 and the burst 1 or \
          more"
     )]
     NoQuota {
-        /// As given.
+        /// The given rate.
         rate: f64,
-        /// As given.
+        /// The given burst.
         burst: f64,
     },
-    /// Names of backends cannot be resolved.
+    /// The DNS resolver cannot be set up.
     #[error(transparent)]
     Resolver(#[from] ResolveError),
 }
 
 impl Default for BalancerBuilder {
-    /// Least connections; TCP checks every 3 s; three attempts of 2 s; ten minutes of silence end a
-    /// connection; no limits.
+    /// Least connections, TCP checks every 3 s, three connection attempts of 2 s each, an idle
+    /// timeout of 10 minutes, and no limits.
     fn default() -> Self {
         BalancerBuilder {
             pool: PoolPlan { policy: Policy::LeastConnections, ..PoolPlan::new("balancer") },
@@ -75,102 +75,103 @@ impl Default for BalancerBuilder {
 }
 
 impl BalancerBuilder {
-    /// What it is called in logs.
+    /// Sets the name used in logs.
     pub fn name(mut self, name: &str) -> Self {
         self.pool.rule = RuleName::from(name);
         self
     }
 
-    /// One more backend: an address, an [`Endpoint`] (whose name is resolved, and re-resolved), or
-    /// a [`BackendPlan`] with a weight, a cap or TLS of its own.
+    /// Adds a backend: an address, an [`Endpoint`] whose name is resolved periodically, or a
+    /// [`BackendPlan`] with its own weight, connection limit or TLS.
     pub fn backend(mut self, backend: impl Into<BackendPlan>) -> Self {
         self.pool.backends.push(backend.into());
         self
     }
 
-    /// More backends.
+    /// Adds several backends.
     pub fn backends<B: Into<BackendPlan>>(mut self, backends: impl IntoIterator<Item = B>) -> Self {
         self.pool.backends.extend(backends.into_iter().map(Into::into));
         self
     }
 
-    /// How a backend is chosen. Consistent hashing goes by the client's address.
+    /// Sets the load balancing algorithm. Consistent hashing uses the client's IP address.
     pub fn policy(mut self, policy: Policy) -> Self {
         self.pool.policy = policy;
         self
     }
 
-    /// How backends are checked; a `kind` of `None` switches checks off.
+    /// Sets the health check. A `kind` of `None` disables checks.
     pub fn health_check(mut self, check: CheckPlan) -> Self {
         self.pool.check = check;
         self
     }
 
-    /// How backends are ejected after failed connects; 0 failures switch that off.
+    /// Configures outlier ejection. Setting `failures` to 0 disables it.
     pub fn outlier(mut self, outlier: OutlierPlan) -> Self {
         self.pool.outlier = outlier;
         self
     }
 
-    /// Below this healthy share all backends are used; 0 switches that off.
+    /// Sets the healthy share below which all backends are used. 0 disables panic mode.
     pub fn panic_threshold(mut self, share: Ratio) -> Self {
         self.pool.panic_threshold = share;
         self
     }
 
-    /// How long one connect to a backend may take.
+    /// Sets the timeout of one connection attempt.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.pool.connect_timeout = timeout;
         self
     }
 
-    /// How many backends are tried for one connection.
+    /// Sets the maximum number of backends tried for one connection.
     pub fn connect_attempts(mut self, attempts: NonZeroU32) -> Self {
         self.pool.connect_attempts = attempts.get();
         self
     }
 
-    /// Connections per backend at once.
+    /// Limits the concurrent connections per backend.
     pub fn backend_connection_limit(mut self, most: NonZeroU32) -> Self {
         self.pool.connection_limit = Some(most);
         self
     }
 
-    /// Lets clients wait for a full backend.
+    /// Queues clients while all backends are full.
     pub fn queue(mut self, queue: QueuePlan) -> Self {
         self.pool.queue = queue;
         self
     }
 
-    /// Connections per second and client id, by a token bucket: so many come back every second, at
-    /// most `burst` are saved. Clients beyond are refused.
+    /// Limits new connections per client ID with a token bucket that refills at `per_second` and
+    /// holds up to `burst` tokens. Connections over the limit are rejected.
     pub fn rate_limit(mut self, per_second: f64, burst: f64) -> Self {
         self.rate = Some((per_second, burst));
         self
     }
 
-    /// Bytes per second of all connections of one client id.
+    /// Limits the bytes per second across all connections of one client ID.
     pub fn client_bandwidth(mut self, rates: Rates) -> Self {
         self.client_bandwidth = rates;
         self
     }
 
-    /// Bytes per second of all connections to one backend.
+    /// Limits the bytes per second across all connections to one backend.
     pub fn backend_bandwidth(mut self, rates: Rates) -> Self {
         self.pool.bandwidth = rates;
         self
     }
 
-    /// Ends a connection that carried nothing either way for this long; zero: never.
+    /// Closes connections that transfer nothing in either direction for this long. Zero disables
+    /// it.
     pub fn idle_timeout(mut self, timeout: Duration) -> Self {
         self.idle_timeout = timeout;
         self
     }
 
-    /// Starts it, with its checks, on the current tokio runtime.
+    /// Starts the balancer and its health checks on the current Tokio runtime.
     ///
     /// # Errors
-    /// [`StartError`]: what was described cannot be, or there is no runtime.
+    /// [`StartError`]: the settings are invalid, or there is no runtime.
     pub fn start(self) -> Result<Balancer, StartError> {
         Handle::try_current().map_err(|_| StartError::NoRuntime)?;
         self.check_backends()?;
@@ -188,7 +189,7 @@ impl BalancerBuilder {
         };
         let paced = rates.upload.is_some() || rates.download.is_some();
         Ok(Balancer {
-            // Round robin begins with the first backend, as it always did here.
+            // The seed's upper 32 bits are zero, so round robin starts with the first backend.
             pool: Pool::start(pool, deps, None, rand::random::<u32>().into()),
             limiter,
             pacers: paced.then(|| Arc::new(ClientPacers::new(rates, IPV6_PREFIX))),

@@ -1,4 +1,4 @@
-//! Why a client of a library balancer was not served.
+//! The error type of the library balancer.
 
 use std::io;
 use std::time::Duration;
@@ -10,25 +10,25 @@ use crate::upstream::DialError;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BalanceError {
-    /// The client had gone before it was served, or went while it waited.
+    /// The client disconnected before it was served.
     #[error("client disconnected: {0}")]
     ClientGone(#[source] io::Error),
-    /// The client is over its rate.
+    /// The client exceeded its rate limit.
     #[error("rate limit exceeded; retry in {} ms", .retry_after.as_millis())]
     RateLimited {
-        /// When there will be a token for this client, if none of its other connections takes it.
+        /// The time until the next token, unless another connection of this client takes it.
         retry_after: Duration,
     },
-    /// None of the balancer's backends is among the allowed ones.
+    /// The allowed list contains none of the balancer's backends.
     #[error("the client is not allowed to use any backend")]
     NotAllowed,
-    /// None of the allowed backends can be used.
+    /// None of the allowed backends is usable.
     #[error("no backend available")]
     NoBackend,
-    /// All that may be used are full, and none had room in time.
+    /// All allowed backends are full, and no slot became free in time.
     #[error(transparent)]
     Full(DialError),
-    /// None that was tried accepted; this is the last one's fault.
+    /// Every connection attempt failed. Contains the last error.
     #[error(transparent)]
     Connect(DialError),
 }
@@ -49,7 +49,7 @@ impl From<DialError> for BalanceError {
     }
 }
 
-/// The outcome that the access log of a node would have.
+/// The outcome that a node would write to its access log.
 impl From<&BalanceError> for Outcome {
     fn from(error: &BalanceError) -> Self {
         match error {

@@ -1,4 +1,4 @@
-//! The step from an authenticated client to one that sends requests.
+//! Hands an authenticated client over to the HTTP proxy.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -10,18 +10,18 @@ use crate::proxy::session_record::SessionRecord;
 use crate::upstream::PrivateConnections;
 
 impl Authenticated {
-    /// The client of a rule that reads requests. Its handshake is over.
+    /// Converts the client of an HTTP rule after its handshake.
     pub(super) fn into_http(self, record: &SessionRecord) -> HttpClient {
         let sends_headers = record.rule.http.as_ref().is_some_and(|http| http.sends_proxy());
         let protocol = self.protocol();
-        // They name what is spoken on the connection that they begin, not what the client speaks.
+        // The PROXY header names the protocol of the backend connection, not the client's.
         let spoken = (protocol == ClientProtocol::Http2).then_some(&b"http/1.1"[..]);
         let header = |version| self.proxy_header(version, spoken);
         let headers = || [HeaderVersion::V1, HeaderVersion::V2].map(header);
         let sender = record.rule.plan.proxy_from.is_some().then(|| self.socket_peer());
         let proxy = ProxyFacts::new(sender, sends_headers.then(headers));
         let identity = self.identity().cloned().map(Box::new);
-        // Its bandwidth is looked up for each request, for a proxy may send those of many clients.
+        // The pacer is looked up per request, because a proxy may send requests of many clients.
         let Admitted { client: Client { peer, peeked, address, .. }, permit, .. } = self.admitted;
         let session = self.client_tls.and_then(|client_tls| client_tls.session);
         let scheme = if session.is_some() { Scheme::Https } else { Scheme::Http };
@@ -40,7 +40,7 @@ impl Authenticated {
         peer.map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.ip().to_canonical())
     }
 
-    /// What the client speaks. By TLS it is what was agreed on there (RFC 9113, section 3.3).
+    /// The client's HTTP version. With TLS, ALPN decides it (RFC 9113, section 3.3).
     fn protocol(&self) -> ClientProtocol {
         let session = self.client_tls.as_ref().and_then(|client_tls| client_tls.session.as_ref());
         match session.map(|session| session.agreed().alpn_protocol()) {

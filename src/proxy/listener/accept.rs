@@ -1,10 +1,10 @@
-//! The accept loop of one listener of one worker. It takes several connections per wake-up, never
-//! waits for one of them, and never dies.
+//! The accept loop of one listener on one worker. It accepts several connections per wakeup, never
+//! waits for any of them, and survives all errors.
 //!
-//! At most `max_handshakes` of its connections may be on their way to a backend: beyond, it evicts
-//! clients that send nothing, and pauses, so that new ones wait in the kernel's queue, which costs
-//! us nothing and loses none. The bound is the listener's own, so that a rule whose backends hang
-//! does not keep others from accepting.
+//! At most `max_handshakes` connections may be between accept and relay. At that limit the loop
+//! evicts silent clients and pauses, so new connections wait in the kernel's backlog, which is free
+//! and loses none. The limit is per listener, so a rule with hanging backends does not block other
+//! rules.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -25,12 +25,12 @@ use crate::proxy::connection::serve;
 use crate::proxy::rule::Rule;
 use crate::proxy::session_record::SessionRecord;
 
-/// Connections taken per wake-up, before those taken get their turn.
+/// Connections accepted per wakeup before the loop yields to them.
 const BATCH: usize = 32;
 
-/// Longest queue that is emptied before a listener closes.
+/// Maximum number of connections accepted from the backlog before a listener closes.
 const MOST_IN_QUEUE: u32 = 65_536;
-/// Tries, 10 ms apart, to empty it without descriptors.
+/// Retries, 10 ms apart, if file descriptors run out while the backlog is drained.
 const MAX_DRAIN_RETRIES: u32 = 200;
 
 /// Why accepting is interrupted.
@@ -40,7 +40,7 @@ enum Event {
     Pause(PauseCause),
 }
 
-/// Accepts until `stop` is sent; then accepts what still waits in the queue, and closes.
+/// Accepts until `stop` fires, then drains the backlog and closes the listener.
 pub(in crate::proxy) async fn accept(
     listener: TcpListener,
     context: Arc<ListenerContext>,
@@ -73,8 +73,7 @@ pub(in crate::proxy) async fn accept(
 
 struct AcceptLoop {
     context: Arc<ListenerContext>,
-    /// The rule as last seen: connections that waited in the queue of a listener that was just
-    /// removed are still served by it.
+    /// The last rule seen. It still serves the backlog of a listener that was just removed.
     rule: Option<Arc<Rule>>,
 }
 
@@ -105,7 +104,7 @@ impl AcceptLoop {
         self.context.has_room(self.context.worker.snapshot.load().tcp.max_handshakes)
     }
 
-    /// Resolves when there is room; until then, clients that send nothing are evicted.
+    /// Waits for a free handshake slot, evicting silent clients in the meantime.
     async fn wait_for_room(&self) {
         while !self.has_room() {
             let next = self.context.evict_silent(time::now());
@@ -123,18 +122,18 @@ impl AcceptLoop {
         {
             self.rule = Some(Arc::clone(rule));
         }
-        // No rule was ever published for this address: the connection is closed.
+        // No rule was ever published for this address, so close the connection.
         let Some(rule) = &self.rule else { return };
         let handshake = self.context.take_slot();
         let record = SessionRecord::begin(Arc::clone(&self.context), Arc::clone(rule), client);
-        // Boxed, or the runtime would copy all of it some ten times until the task has ended.
+        // Boxed, because the runtime would otherwise copy the whole future about ten times.
         tokio::spawn(Box::pin(serve(Accepted::new(stream, handshake), record)));
     }
 
-    /// Closes the listener. That resets the connections in its queue, so they are accepted first.
+    /// Drains the backlog and closes the listener, which would reset any connections left in it.
     async fn drain_and_close(&mut self, listener: TcpListener) {
         let Ok(listener) = listener.into_std() else { return };
-        // Bounded: clients that connect again and again must not keep the listener open.
+        // Bounded, so that reconnecting clients cannot keep the listener open.
         let mut left = MOST_IN_QUEUE;
         while left > 0 {
             match listener.accept() {
@@ -150,7 +149,7 @@ impl AcceptLoop {
                     None => left -= 1,
                     // The queue is empty (or the socket unusable).
                     Some(PauseCause::Other) => return,
-                    // Out of descriptors: connections that end give some back, if they end soon.
+                    // Out of file descriptors. Closing connections may release some soon.
                     Some(cause) => {
                         self.context.worker.pauses.count(cause);
                         left = left.min(MAX_DRAIN_RETRIES) - 1;

@@ -1,5 +1,6 @@
-//! Admission by a rule's limits, and the waits that they impose: for a token, or for another node's
-//! answer. Callers box these waits: they are rare, and would make every connection's future larger.
+//! Admission under a rule's rate and connection limits, including waits for a token or for another
+//! node's reply. Callers box these waits, which are rare and would enlarge every connection's
+//! future.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -22,14 +23,13 @@ use crate::proxy::outcome::{Outcome, Reason, Side};
 use crate::proxy::refusal::CloseMode;
 use crate::proxy::session_record::SessionRecord;
 
-/// The outcome of a client that has gone while it waited.
+/// The outcome for a client that disconnected while waiting.
 pub(in crate::proxy) const ABORTED: Outcome =
     Outcome { reason: Reason::ClientGone, side: Side::Client };
 
-/// The limiter's decision; a strict one may have to ask another node first, for some milliseconds.
+/// The limiter's decision. A strict limiter may first query another node, which takes milliseconds.
 pub(in crate::proxy) async fn decide(limiter: &Limiter, client: LimitSubject<'_>) -> Decision {
     match limiter.admit(client, time::now()) {
-        // Boxed, as waiting is rare.
         Decision::Ask(ask) => {
             let answer = limiter.asker().ask(ask).await;
             limiter.answered(ask, answer, time::now())
@@ -38,10 +38,11 @@ pub(in crate::proxy) async fn decide(limiter: &Limiter, client: LimitSubject<'_>
     }
 }
 
-/// Admits a request by all of its limits, or by none. It may have to wait for owners, and for
-/// tokens where the limit that refuses has [`Action::Delay`]; dropped half-way it has taken nothing.
-/// Admitted, it comes with the shadows that would have refused it. `Err(None)`: its `client` has gone
-/// while it waited.
+/// Admits a request under all of its limits or under none, and takes no token if cancelled. It may
+/// wait for key owners, and for tokens if the exceeded limit has [`Action::Delay`].
+///
+/// `Ok` lists the shadow limits that would have rejected the request. `Err(None)` means that
+/// `client` disconnected while waiting.
 pub(in crate::proxy) async fn admit_request(
     limits: &RequestLimits,
     keys: &RequestKeys,
@@ -66,8 +67,8 @@ pub(in crate::proxy) async fn admit_request(
     }
 }
 
-/// Waits in the queue of the limit that refuses, until all admit the request or it has waited for
-/// as long as the first of them allows.
+/// Waits in the queue of the exceeded limit until all limits admit the request. The first exceeded
+/// limit determines the maximum delay.
 async fn wait_for_admission(
     limits: &RequestLimits,
     keys: &RequestKeys,
@@ -99,13 +100,13 @@ async fn wait_for_admission(
         if exceeded.retry_after > left {
             return Err(exceeded);
         }
-        // At least one step of the timer: another request may have taken the announced token.
+        // Sleep at least one timer tick, because another request may have taken the expected token.
         sleep(exceeded.retry_after.max(Duration::from_millis(1))).await;
         decision = limits.admit_noting(keys, time::now(), &mut shadowed);
     }
 }
 
-/// Has the owners of the request's keys asked, one after the other, until there is a decision.
+/// Queries the owners of the request's keys one by one until there is a decision.
 async fn ask_owners(
     limits: &RequestLimits,
     keys: &RequestKeys,
@@ -125,7 +126,7 @@ async fn ask_owners(
     }
 }
 
-/// How long a request may wait for a token of the limit that refuses it; `None`: not at all.
+/// How long a request may wait for a token of the exceeded limit; `None` if it may not wait.
 fn max_delay(limits: &RequestLimits, exceeded: LimitExceeded) -> Option<Duration> {
     match limits.get(exceeded.limit).limiter().plan().action {
         Action::Delay { max, .. } => Some(max),
@@ -133,7 +134,7 @@ fn max_delay(limits: &RequestLimits, exceeded: LimitExceeded) -> Option<Duration
     }
 }
 
-/// A client for which there was no token.
+/// A client that exceeded a rate limit.
 #[derive(Clone, Copy)]
 pub(in crate::proxy) struct Refused<'a> {
     pub(in crate::proxy) limiter: &'a Arc<Limiter>,
@@ -141,8 +142,8 @@ pub(in crate::proxy) struct Refused<'a> {
     pub(in crate::proxy) retry_after: Duration,
 }
 
-/// Applies the limit's action to a client that was `refused`: it may have to wait for a token, and
-/// gives its `handshake` slot back meanwhile. `Err`: it is refused, in this mode, or has gone.
+/// Applies the limit's action to a rate-limited client. A delayed client releases its `handshake`
+/// slot while it waits. `Err` says how to close a client that was rejected or has disconnected.
 pub(in crate::proxy) async fn apply_limit_action(
     refused: Refused<'_>,
     record: &SessionRecord,
@@ -168,8 +169,7 @@ pub(in crate::proxy) async fn apply_limit_action(
     }
 }
 
-/// Waits for a token as [`wait_for_token`] does, by the limit that the rule has now: a reload may
-/// change it, or take it away.
+/// Like [`wait_for_token`], but follows reloads that change or remove the rule's limit.
 async fn wait_across_reloads(refused: Refused<'_>, record: &SessionRecord, until: Instant) -> bool {
     let (client, mut retry_after) = (refused.client, refused.retry_after);
     let mut limiter = Arc::clone(refused.limiter);
@@ -187,10 +187,10 @@ async fn wait_across_reloads(refused: Refused<'_>, record: &SessionRecord, until
     }
 }
 
-/// Resolves when the rule has another limit than `limiter`: to that, or to none.
+/// Resolves to the rule's new limiter, if any, once a reload replaces `limiter`.
 async fn changed_limiter(record: &SessionRecord, limiter: &Arc<Limiter>) -> Option<Arc<Limiter>> {
     loop {
-        // Created before the rule is read, so that no reload is missed.
+        // Subscribe before reading the rule, so that no reload is missed.
         let reloaded = record.listener.worker.reloaded.notified();
         if let Some(rule) = record.next_rule(&record.rule)
             && rule.limiter.as_ref().is_none_or(|now| !Arc::ptr_eq(now, limiter))
@@ -201,8 +201,8 @@ async fn changed_limiter(record: &SessionRecord, limiter: &Arc<Limiter>) -> Opti
     }
 }
 
-/// Waits in the limiter's queue until there is a token; `false` when the queue was full or no token
-/// came in time.
+/// Waits in the limiter's queue for a token. Returns `false` if the queue is full or the wait would
+/// time out.
 async fn wait_for_token(
     limiter: &Arc<Limiter>,
     client: LimitSubject<'_>,
@@ -215,7 +215,7 @@ async fn wait_for_token(
         if retry_after > left {
             return false;
         }
-        // At least one step of the timer: another waiter may have taken the announced token.
+        // Sleep at least one timer tick, because another waiter may have taken the expected token.
         sleep(retry_after.max(Duration::from_millis(1))).await;
         let decision = match waiter.admit(client, time::now()) {
             Decision::Ask(ask) => {
@@ -231,8 +231,8 @@ async fn wait_for_token(
     }
 }
 
-/// Requests a permit from the cluster when this node has denied one. `Err`: the cluster refuses as
-/// well, or the client has gone.
+/// Requests a permit from the cluster after this node has run out. Fails if the cluster denies it
+/// too, or if the client disconnects.
 pub(in crate::proxy) async fn request_permit(
     caps: &Arc<ConnectionCaps>,
     ip: IpAddr,
@@ -245,7 +245,7 @@ pub(in crate::proxy) async fn request_permit(
     }
 }
 
-/// Records that `client` was refused for `reason`, where that is one of `caps` or of its queue.
+/// Records the rejection of `client`, if `reason` comes from `caps` or their queue.
 pub(in crate::proxy) fn record_cap_refusal(caps: &ConnectionCaps, client: IpAddr, reason: Reason) {
     let cap = match reason {
         Reason::ClientCap => CapReached::PerClient,
@@ -255,8 +255,8 @@ pub(in crate::proxy) fn record_cap_refusal(caps: &ConnectionCaps, client: IpAddr
     caps.record_refusal(cap, client, time::now());
 }
 
-/// Requests a permit for each cap once, and again while other connections are quicker to take what
-/// was granted: after a burst that may happen some times in a row while permits lie idle.
+/// Requests a permit for each limit, and repeats if other connections take the granted permit
+/// first. After a burst this can happen several times in a row although permits are available.
 async fn request_until_granted(
     caps: &Arc<ConnectionCaps>,
     ip: IpAddr,
@@ -323,7 +323,7 @@ mod tests {
             assert!(admit_request(&limits, &keys, None).await.is_ok());
             assert_eq!(admit_request(&limits, &keys, None).await.is_ok(), admitted == 2);
             assert_eq!(refused(&limits), 2 - admitted);
-            // Now the window is empty as well, or the bucket still is.
+            // Now the window is exhausted too, or the bucket is still empty.
             assert!(admit_request(&limits, &keys, None).await.is_err());
             assert_eq!(refused(&limits), 3 - admitted);
         }

@@ -24,24 +24,24 @@ use crate::proxy::session_record::SessionRecord;
 
 mod backend_access;
 
-/// A connection just accepted; it counts among the worker's handshakes until it is relayed.
+/// A newly accepted connection. It holds a handshake slot until relaying starts.
 pub(in crate::proxy) struct Accepted {
     pub(in crate::proxy) stream: TcpStream,
-    /// Given back early by a connection that waits in a queue, which has a bound of its own: else
-    /// one client over its limit could take all slots.
+    /// Released early by a connection that waits in a queue, which has its own bound. Otherwise one
+    /// rate-limited client could occupy all slots.
     pub(in crate::proxy) handshake: Option<HandshakeSlot>,
 }
 
-/// A peer whose address may connect.
+/// A peer whose address is allowed to connect.
 pub(in crate::proxy) struct Peer(pub(in crate::proxy) Accepted);
 
-/// A peer whose client is known: itself, or the one that its PROXY header names.
+/// A connection with a known client: the peer itself, or the source in its PROXY header.
 pub(in crate::proxy) struct Client {
     pub(in crate::proxy) peer: Peer,
     pub(in crate::proxy) address: ClientAddr,
-    /// Where the client connected to, by its PROXY header.
+    /// The destination in the PROXY header.
     pub(in crate::proxy) destination: Option<SocketAddr>,
-    /// Bytes that were read ahead: the first of what comes next.
+    /// Bytes that were read ahead and belong to the next step.
     pub(in crate::proxy) peeked: Vec<u8>,
 }
 
@@ -52,7 +52,7 @@ pub(in crate::proxy) struct Admitted {
     pub(in crate::proxy) pacer: Option<Box<ClientPacer>>,
 }
 
-/// A client that has gone through the TLS handshake, where its rule has one.
+/// A client that has completed the TLS handshake, if its rule has one.
 pub(in crate::proxy) struct Authenticated {
     pub(in crate::proxy) admitted: Admitted,
     pub(in crate::proxy) client_tls: Option<Box<ClientTls>>,
@@ -63,9 +63,9 @@ impl Accepted {
         Accepted { stream, handshake: Some(handshake) }
     }
 
-    /// Checks bans and networks before anything is read: here refusing is cheapest. A balancer that
-    /// connects for its clients only must not be denied; whether these clients may connect is asked
-    /// for each that its PROXY headers name.
+    /// Checks bans and access lists before anything is read, when rejecting is cheapest. A proxy
+    /// that connects on behalf of clients only has to pass the deny list. Its clients are checked
+    /// individually later.
     pub(in crate::proxy) fn admit_peer(self, record: &SessionRecord) -> Result<Peer, Refusal> {
         let (ip, access) = (record.client.ip(), &record.rule.access);
         let for_others = match (&record.rule.plan.proxy_from, &record.rule.http) {
@@ -76,11 +76,11 @@ impl Accepted {
         self.admit_address(record, allowed)
     }
 
-    /// Admits the client's address if it is `allowed` by the rule's networks and not banned.
+    /// Admits the client if its address is `allowed` by the access lists and not banned.
     fn admit_address(self, record: &SessionRecord, allowed: bool) -> Result<Peer, Refusal> {
         let banned = record.listener.worker.snapshot.load().bans.load().refuses(record.client.ip());
         if banned {
-            // Reset: an orderly close would linger for it.
+            // Reset, because a graceful close would spend resources on lingering.
             let outcome = Outcome::new(Reason::Banned, Side::Client);
             return Err(Refusal::reset(self.stream, outcome));
         }
@@ -93,7 +93,7 @@ impl Accepted {
 
     fn refuse(self, outcome: Outcome) -> Refusal {
         match outcome.reason {
-            // Its slot is needed now, and an orderly close would linger.
+            // The slot is needed now, and a graceful close would linger.
             Reason::CrowdedOut => Refusal::reset(self.stream, outcome),
             _ => Refusal::close(self.stream, outcome),
         }
@@ -101,7 +101,7 @@ impl Accepted {
 }
 
 impl Peer {
-    /// Finds the client's address: the peer's, unless the rule reads PROXY headers.
+    /// Determines the client's address, which is the peer's unless the rule accepts PROXY headers.
     pub(in crate::proxy) async fn resolve_client(
         self,
         record: &mut SessionRecord,
@@ -110,7 +110,7 @@ impl Peer {
             let (destination, peeked) = (None, Vec::new());
             return Ok(Client { address: record.client, peer: self, destination, peeked });
         }
-        // Boxed: most rules read none.
+        // Boxed, because most rules read no PROXY header.
         Box::pin(self.read_header(record)).await
     }
 
@@ -143,7 +143,7 @@ impl Peer {
             record.listener.worker.registry.set_client(record.registry_index, record.client.ip());
         }
         if !record.local {
-            // Bans and networks hold for the address that the header names as well.
+            // Bans and access lists also apply to the address in the header.
             let allowed = record.rule.access.allows(record.client.ip());
             peer = peer.0.admit_address(record, allowed)?;
         }
@@ -152,7 +152,7 @@ impl Peer {
 }
 
 impl Client {
-    /// What has been read from the client for a backend; with `tls` a handshake lies ahead.
+    /// What has been read from the client so far. `tls` means that a handshake is still to come.
     fn received(&self, tls: bool) -> Received {
         match (tls, self.peeked.is_empty()) {
             (true, _) => Received::Hello,
@@ -161,8 +161,8 @@ impl Client {
         }
     }
 
-    /// Applies the rule's limits: connections at once, connections per second. A balancer's own
-    /// check is no client and counts against no limit.
+    /// Applies the rule's connection and rate limits. A health check from a proxy in front is not a
+    /// client and is exempt.
     pub(in crate::proxy) async fn admit_client(
         mut self,
         record: &SessionRecord,
@@ -186,7 +186,7 @@ impl Client {
                     }
                 };
                 match entered {
-                    // Boxed: without caps there is none, and most rules have no caps.
+                    // Boxed, because most rules have no connection limit and need no permit.
                     Ok(permit) => Some(Box::new(permit)),
                     Err(outcome) => {
                         admission::record_cap_refusal(caps, ip, outcome.reason);
@@ -217,8 +217,8 @@ impl Client {
 }
 
 impl Admitted {
-    /// Goes through the TLS handshake, which shows the client's identity and the server name that
-    /// it asks for, where the rule has TLS.
+    /// Performs the TLS handshake if the rule has TLS, which yields the SNI name and the client's
+    /// identity.
     pub(in crate::proxy) async fn authenticate(
         self,
         record: &mut SessionRecord,
@@ -226,7 +226,7 @@ impl Admitted {
         if record.rule.tls.is_none() {
             return Ok(Authenticated { admitted: self, client_tls: None });
         }
-        // Boxed: a handshake ends long before the relay does, whose memory it would else take.
+        // Boxed, so that the long-lived relay does not keep the handshake's memory.
         Box::pin(self.tls_handshake(record)).await
     }
 
@@ -236,7 +236,7 @@ impl Admitted {
             return Ok(Authenticated { admitted: self, client_tls: None });
         };
         let Client { peer, peeked, .. } = &mut self.client;
-        // A client that has waited for a token takes a slot again.
+        // A client that was delayed by a rate limit takes a slot again.
         let handshake = peer.0.handshake.get_or_insert_with(|| record.listener.take_slot());
         let eviction = EvictionNotice::of(Some(handshake));
         let mut partial = PartialHandshake::default();
@@ -278,7 +278,7 @@ impl Admitted {
 }
 
 impl Authenticated {
-    /// Applies the rule's limit per identity.
+    /// Applies a rate limit that is keyed by identity.
     async fn admit_identity(
         mut self,
         limiter: &Arc<Limiter>,
@@ -302,7 +302,7 @@ impl Authenticated {
     fn received(&self) -> Received {
         match self.client_tls.as_deref() {
             Some(ClientTls { session: Some(session), .. }) => session.received(),
-            // Its hello is passed on, if the rule asks for one.
+            // With passthrough, the ClientHello is forwarded.
             client_tls => self.admitted.client.received(client_tls.is_some()),
         }
     }
@@ -323,8 +323,8 @@ impl Authenticated {
     }
 }
 
-/// Whether both are the same end of a connection: that is how a balancer's own check names itself
-/// in version 1.
+/// Compares addresses, ignoring IPv4-mapped notation. In PROXY protocol version 1, a health check
+/// names its own address as the source.
 fn same_address(one: SocketAddr, other: SocketAddr) -> bool {
     (one.ip().to_canonical(), one.port()) == (other.ip().to_canonical(), other.port())
 }

@@ -1,11 +1,10 @@
-//! One listener of one worker: how many of its connections are on their way to a backend, and which
-//! give way when there are too many.
+//! The handshake slots of one listener on one worker, and the eviction of silent clients.
 //!
-//! A client that connects and then sends nothing holds a slot until its deadline. A few thousand of
-//! them would keep all others out for that long, so the oldest of them are evicted, as half-open
-//! connections are from a kernel's backlog. A client that has sent what it is asked for is never
-//! evicted, nor is one that has had less than [`GRACE`] to send it: a burst of good clients waits
-//! rather than lose its own.
+//! A client that connects and sends nothing holds a slot until its timeout. A few thousand of them
+//! would block all other clients, so the oldest are evicted, as a kernel drops half-open
+//! connections from its backlog. A client is never evicted once it has sent its header or
+//! ClientHello, nor within [`GRACE`] of connecting. A burst of legitimate clients therefore waits
+//! instead of evicting itself.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,11 +17,12 @@ use tokio::sync::{Notify, oneshot};
 use crate::base::{ListenAddr, time};
 use crate::proxy::worker_context::WorkerContext;
 
-/// The first bytes of a client on a slow path are here within this, more likely than not.
+/// Enough time for most clients on slow networks to send their first bytes.
 const GRACE: Duration = Duration::from_millis(500);
-/// Clients evicted at once.
+/// Maximum number of clients evicted in one pass.
 const BATCH: usize = 32;
-/// Entries of clients that are no longer silent are removed beyond this many.
+/// How many stale entries the silent list may gain, beyond twice the slots in use, before a
+/// cleanup.
 const CLEARED: usize = 64;
 
 /// An open listener of one worker.
@@ -34,22 +34,22 @@ pub(in crate::proxy) struct ListenerContext {
     handshakes: AtomicU32,
     waiting: AtomicBool,
     slot_freed: Notify,
-    /// Clients that have not sent their PROXY header or TLS hello, the oldest first.
+    /// Clients that have not sent their PROXY header or ClientHello, oldest first.
     silent: Mutex<VecDeque<SilentClient>>,
 }
 
 #[derive(Debug)]
 struct SilentClient {
     since: Instant,
-    /// Closed when the client has sent its header or hello.
+    /// Closed once the client has sent its header or ClientHello.
     evict: oneshot::Sender<()>,
 }
 
-/// The slot of a connection that is not relayed yet; given back on drop.
+/// The slot of a connection that is not yet relayed, released on drop.
 pub(in crate::proxy) struct HandshakeSlot(Arc<ListenerContext>);
 
-/// The notice to a silent client that it is evicted. Dropped when the client has sent its header or
-/// hello.
+/// Notifies a silent client's task of its eviction. Drop it once the client has sent its header or
+/// ClientHello.
 pub(in crate::proxy) struct EvictionNotice(Option<oneshot::Receiver<()>>);
 
 impl ListenerContext {
@@ -65,7 +65,7 @@ impl ListenerContext {
         }
     }
 
-    /// Whether fewer than `most` handshakes are under way.
+    /// Whether fewer than `most` handshakes are in progress.
     pub(in crate::proxy) fn has_room(&self, most: u32) -> bool {
         self.handshakes.load(Ordering::Relaxed) < most.max(1)
     }
@@ -75,14 +75,14 @@ impl ListenerContext {
         HandshakeSlot(Arc::clone(self))
     }
 
-    /// Waits until a slot is given back.
+    /// Waits until a slot is released.
     pub(in crate::proxy) async fn slot_freed(&self) {
         self.waiting.store(true, Ordering::Relaxed);
         self.slot_freed.notified().await;
     }
 
-    /// Evicts some of the silent clients at `now`; after how long to try again. That is [`GRACE`]
-    /// when none is silent: some clients with a slot may not even have begun to be.
+    /// Evicts a batch of silent clients and returns when to try again. With no silent clients that
+    /// is [`GRACE`], because some slot holders may not have been registered yet.
     pub(in crate::proxy) fn evict_silent(&self, now: Instant) -> Duration {
         let mut silent = self.silent.lock();
         let mut evicted = 0;
@@ -93,7 +93,7 @@ impl ListenerContext {
             } else if age < GRACE || evicted == BATCH {
                 return GRACE.saturating_sub(age);
             } else if let Some(oldest) = silent.pop_front() {
-                // It may send at this very moment; then the next one is evicted.
+                // The client may have just sent data, in which case the next one is evicted.
                 evicted += usize::from(oldest.evict.send(()).is_ok());
             }
         }
@@ -102,7 +102,7 @@ impl ListenerContext {
 }
 
 impl HandshakeSlot {
-    /// Counts the slot's client as silent from `now` on, until the notice is dropped.
+    /// Tracks the slot's client as silent from `now` until the notice is dropped.
     fn track_silence(&self, now: Instant) -> EvictionNotice {
         let mut silent = self.0.silent.lock();
         if silent.len() >= CLEARED + 2 * self.0.handshakes.load(Ordering::Relaxed) as usize {
@@ -116,7 +116,7 @@ impl HandshakeSlot {
 
 impl Drop for HandshakeSlot {
     fn drop(&mut self) {
-        // Listener and slots belong to one thread: what is read here cannot change meanwhile.
+        // The listener and its slots belong to one thread, so these accesses cannot race.
         self.0.handshakes.fetch_sub(1, Ordering::Relaxed);
         if self.0.waiting.load(Ordering::Relaxed) {
             self.0.waiting.store(false, Ordering::Relaxed);
@@ -126,19 +126,18 @@ impl Drop for HandshakeSlot {
 }
 
 impl EvictionNotice {
-    /// The notice for the client of `handshake`; one without a slot, which waits elsewhere, is
-    /// never evicted.
+    /// The notice for the holder of `handshake`. A client without a slot is never evicted.
     pub(in crate::proxy) fn of(handshake: Option<&HandshakeSlot>) -> EvictionNotice {
         handshake.map_or(EvictionNotice(None), |handshake| handshake.track_silence(time::now()))
     }
 
-    /// Waits until its client is evicted. Cancel safe.
+    /// Waits until the client is evicted. Cancel safe.
     pub(in crate::proxy) async fn received(&mut self) {
         if let Some(evicted) = &mut self.0 {
             if evicted.await.is_ok() {
                 return;
             }
-            // The listener is gone, and no other client will need the slot.
+            // The listener is closed, so no other client needs the slot.
             self.0 = None;
         }
         std::future::pending().await

@@ -1,8 +1,7 @@
-//! What a client shows before its first byte for a backend is passed on: a PROXY header, a TLS
-//! hello, a certificate.
+//! Reads what precedes a client's payload: the PROXY header and the TLS handshake.
 //!
-//! The header, and the handshake behind it, each have a deadline and a bound in size. What was read
-//! beyond stays with the connection and is the first that a backend gets.
+//! Each has a timeout and a size limit. Bytes that are read beyond them stay with the connection
+//! and are forwarded first.
 
 use std::time::Duration;
 
@@ -22,16 +21,16 @@ use crate::proxy::rule::RuleTls;
 
 /// Rules without TLS wait this long for a PROXY header.
 pub(super) const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Read at once: a hello and what may come behind it.
+/// Read size, enough for a typical ClientHello and the data after it.
 const READ: usize = 4096;
 
-/// A fatal TLS alert in plain, as before anything is agreed; its description follows.
+/// The prefix of an unencrypted fatal TLS alert. The description byte follows.
 const ALERT: [u8; 6] = [21, 3, 1, 0, 2, 2];
 const DECODE_ERROR: u8 = 50;
 const UNRECOGNIZED_NAME: u8 = 112;
 const NO_APPLICATION_PROTOCOL: u8 = 120;
 
-/// Reads a PROXY header into `peeked`, and takes it off again.
+/// Reads a PROXY header, and leaves any bytes after it in `peeked`.
 pub(super) async fn read_header(
     stream: &mut TcpStream,
     peeked: &mut Vec<u8>,
@@ -62,39 +61,37 @@ pub(super) async fn read_header(
     }
 }
 
-/// For whoever speaks HTTP where TLS is expected: most often a person who has left out the `s`.
+/// The response to plaintext HTTP on a TLS port, usually from a user who typed `http://`.
 const ASK_BY_HTTPS: &str = "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\n\
     Content-Length: 56\r\nConnection: close\r\n\r\n\
     This port speaks HTTPS: begin the address with https://\n";
 
-/// Answers a client of a rule for HTTP whose first bytes, `came`, are no TLS. `false`: they are no
-/// request either.
+/// Sends a 400 response if `came`, which is not TLS, looks like an HTTP request. Returns
+/// whether it was sent.
 pub(super) fn answer_plain_request(stream: &TcpStream, came: &[u8]) -> bool {
     let method = came.split(|byte| *byte == b' ').next().unwrap_or_default();
     let is_request = (3..=7).contains(&method.len())
         && method.len() < came.len()
         && method.iter().all(u8::is_ascii_uppercase);
-    // An error means that the client is gone already.
+    // Writing fails only if the client is gone.
     is_request && stream.try_write(ASK_BY_HTTPS.as_bytes()).is_ok()
 }
 
-/// What TLS has shown of a client.
+/// What the TLS handshake revealed about a client.
 #[derive(Default)]
 pub(in crate::proxy) struct ClientTls {
     pub(in crate::proxy) server_name: Option<String>,
-    /// The protocols that it offers, in its order of preference, or where TLS ends here the one
-    /// agreed on.
+    /// The offered protocols in order of preference or, with TLS termination, the negotiated one.
     pub(in crate::proxy) alpn: Vec<Vec<u8>>,
     pub(in crate::proxy) identity: Option<Identity>,
-    /// Where TLS ends here.
+    /// Present with TLS termination.
     pub(in crate::proxy) session: Option<Box<Session>>,
 }
 
-/// What is known of a client whose handshake failed: for the log.
+/// What to log about a failed handshake.
 #[derive(Default)]
 pub(super) struct PartialHandshake {
     pub(in crate::proxy) server_name: Option<String>,
-    /// What was wrong.
     pub(in crate::proxy) fault: Option<String>,
 }
 
@@ -107,8 +104,9 @@ impl PartialHandshake {
     }
 }
 
-/// Reads a client's hello and, where TLS ends here, goes through the handshake. `peeked` is what
-/// has come already, and then what is for the backend. `partial` is what to log if this fails.
+/// Reads the ClientHello and, with TLS termination, completes the handshake. `peeked` contains the
+/// bytes already read, and afterwards the bytes to forward. `partial` receives the details to log
+/// on failure.
 pub(super) async fn tls_handshake(
     tls: &RuleTls,
     stream: &mut TcpStream,
@@ -133,7 +131,7 @@ pub(super) async fn tls_handshake(
     }
 }
 
-/// The hello, or what is wrong with it.
+/// Reads the ClientHello. The inner error means that it is invalid.
 async fn receive_hello(
     stream: &mut TcpStream,
     peeked: &mut Vec<u8>,
@@ -160,7 +158,7 @@ fn passthrough(
     }
 }
 
-/// The outcome of a hello that cannot be used; a client that speaks TLS gets an alert.
+/// The outcome for an invalid ClientHello. A TLS client is sent an alert.
 fn reject_hello(fault: &ClientHelloError, stream: &TcpStream) -> Outcome {
     let reason = match fault {
         ClientHelloError::NotTls => Reason::NotTls,
@@ -181,11 +179,11 @@ async fn terminate(
 ) -> Result<ClientTls, Outcome> {
     let server_name = match hello {
         Ok(hello) => hello.server_name,
-        // rustls would end one that is too large without an alert.
+        // rustls would close on an oversized ClientHello without sending an alert.
         Err(fault @ (ClientHelloError::NotTls | ClientHelloError::TooLarge)) => {
             return Err(reject_hello(&fault, stream));
         }
-        // Any other fault is for rustls to find, and to send an alert for.
+        // rustls detects the other errors itself and sends the alert.
         Err(_) => None,
     };
     let accepted = terminator.accept(stream, std::mem::take(peeked)).await;
@@ -197,19 +195,19 @@ async fn terminate(
     Ok(ClientTls { server_name, alpn, identity, session: Some(session) })
 }
 
-/// Sends the alert for a client whose TLS is not ended here and whose server name leads nowhere,
-/// or, where the name is `known`, none of its protocols does.
+/// Sends the alert for a passthrough client without a route. `known` means that the SNI name
+/// matched but none of the ALPN protocols did.
 pub(super) fn send_no_route_alert(stream: &TcpStream, known: bool) {
     send_alert(stream, if known { NO_APPLICATION_PROTOCOL } else { UNRECOGNIZED_NAME });
 }
 
 fn send_alert(stream: &TcpStream, description: u8) {
     let [a, b, c, d, e, f] = ALERT;
-    // An error means that the client is gone already.
+    // Writing fails only if the client is gone.
     let _ = stream.try_write(&[a, b, c, d, e, f, description]);
 }
 
-/// Reads more into `peeked`. It is an error when the client goes or is evicted meanwhile.
+/// Reads more bytes into `peeked`. Fails if the client disconnects or is evicted.
 async fn read_more(
     stream: &mut TcpStream,
     peeked: &mut Vec<u8>,
@@ -217,7 +215,7 @@ async fn read_more(
 ) -> Result<(), Outcome> {
     peeked.reserve(READ);
     tokio::select! {
-        // Bytes that have come are read before an eviction counts.
+        // Available bytes take priority over an eviction.
         biased;
         read = stream.read_buf(peeked) => match read {
             Ok(0) | Err(_) => Err(Outcome::new(Reason::ClientGone, Side::Client)),

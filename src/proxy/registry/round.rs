@@ -1,5 +1,5 @@
-//! Asking the sessions of a worker, so many at a time: between two rounds, and between any two of those
-//! that are woken, all others have their turn.
+//! Surveys a worker's sessions in batches, so that other tasks run between batches and between the
+//! woken sessions.
 
 use std::net::Ipv6Addr;
 use std::sync::Arc;
@@ -10,24 +10,24 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{AT_ONCE, CUT, ConnectionRegistry, Slots, Survey, VACANT};
 
-/// Sessions woken at once.
+/// Maximum number of sessions woken per round.
 const MOST_WOKEN: usize = 1024;
 
-/// Sessions that are asked at this moment.
+/// One batch of sessions being queried.
 #[derive(Debug)]
 pub(super) struct Round {
     survey: Arc<Survey>,
-    /// The slot of the first.
+    /// The first slot of the batch.
     first: usize,
-    /// Which of the slots behind it have still to answer.
+    /// For each slot from `first` on, whether its report is outstanding.
     open: Vec<bool>,
     left: usize,
-    /// Dropped with the round when all have answered.
+    /// Dropped with the round when all sessions have reported.
     _done: oneshot::Sender<()>,
 }
 
 impl ConnectionRegistry {
-    /// Asks all sessions that live now and may match, until `deadline`; how many were not asked by then.
+    /// Queries all open sessions that may match. Returns how many were not reached by `deadline`.
     pub(in crate::proxy) async fn ask(&self, survey: &Arc<Survey>, deadline: Instant) -> u64 {
         let Ok(_turn) = timeout_at(deadline, self.turn.lock()).await else {
             return self.slots.lock().matching(survey, 0);
@@ -39,7 +39,7 @@ impl ConnectionRegistry {
                 self.next_generation();
             }
             wakers.into_iter().for_each(Waker::wake);
-            // Its other end is dropped, nothing is sent.
+            // The sender is dropped rather than used.
             if timeout_at(deadline, answered).await.is_err() {
                 let slots = self.slots.lock();
                 let open = slots.round.as_ref().map_or(0, |round| round.left as u64);
@@ -50,8 +50,7 @@ impl ConnectionRegistry {
         0
     }
 
-    /// Has the next sessions from slot `from` on asked, as soon as they are woken. `None`: there are no
-    /// more.
+    /// Starts a round with the sessions from slot `from` on. Returns `None` if there are no more.
     fn open_round(&self, survey: &Arc<Survey>, from: usize) -> Option<Woken> {
         let mut slots = self.slots.lock();
         let last = slots.sessions.len().min(from + AT_ONCE);
@@ -60,7 +59,7 @@ impl ConnectionRegistry {
         }
         let (mut open, mut wakers) = (Vec::new(), Vec::new());
         for slot in from..last {
-            // One without a waker has begun in this moment.
+            // A session without a waker has only just started.
             let waker = slots.sessions[slot].waker.as_ref();
             let waker = waker.filter(|_| slots.may_match(survey, slot));
             open.push(waker.is_some());
@@ -81,15 +80,15 @@ impl ConnectionRegistry {
 
 /// The sessions of a round, to be woken.
 struct Woken {
-    /// The slot behind the last one.
+    /// The slot after the last one in the round.
     until: usize,
     wakers: Vec<Waker>,
-    /// Ready when all have answered.
+    /// Resolves when all sessions have reported.
     answered: oneshot::Receiver<()>,
 }
 
 impl Slots {
-    /// Sessions from slot `from` on that may match.
+    /// Counts the sessions from slot `from` on that may match.
     fn matching(&self, survey: &Survey, from: usize) -> u64 {
         (from..self.sessions.len()).filter(|slot| self.may_match(survey, *slot)).count() as u64
     }
@@ -101,17 +100,17 @@ impl Slots {
             && survey.may_match(slot as u32, Ipv6Addr::from(client).into())
     }
 
-    /// What the session in `slot` is asked, if it has not answered.
+    /// The survey that the session in `slot` still has to report to.
     pub(super) fn asked(&self, slot: u32) -> Option<Arc<Survey>> {
         let round = self.round.as_ref()?;
         let open = round.open.get((slot as usize).checked_sub(round.first)?)?;
         open.then(|| Arc::clone(&round.survey))
     }
 
-    /// The session in `slot` has answered this survey, or, without one, ended.
+    /// Records that the session in `slot` has reported to `survey`, or has ended if that is `None`.
     pub(super) fn answered(&mut self, slot: u32, survey: Option<&Arc<Survey>>) {
         let Some(round) = &mut self.round else { return };
-        // It may have been late for one that was given up.
+        // The report may be a late one for an abandoned survey.
         if survey.is_some_and(|survey| !Arc::ptr_eq(survey, &round.survey)) {
             return;
         }
@@ -125,7 +124,7 @@ impl Slots {
     }
 }
 
-/// Whoever asks may go before all have answered.
+/// Ends the round if the survey is cancelled before all sessions have reported.
 struct CloseRound<'a>(&'a ConnectionRegistry);
 
 impl Drop for CloseRound<'_> {
@@ -155,7 +154,7 @@ mod tests {
         std::net::Ipv4Addr::from(0x0a00_0000 + number).into()
     }
 
-    /// A session of `client` that counts how often it is looked at.
+    /// A session of `client` that counts its polls.
     fn session(
         registry: &Arc<ConnectionRegistry>,
         client: IpAddr,
@@ -197,7 +196,7 @@ mod tests {
         }
         looks.store(0, Relaxed);
 
-        // Another connection of the worker that always has something to do.
+        // Another connection on the worker that is always runnable.
         let longest = Arc::new(AtomicUsize::new(0));
         let busy = tokio::spawn({
             let (looks, longest) = (Arc::clone(&looks), Arc::clone(&longest));
@@ -216,7 +215,7 @@ mod tests {
         assert_eq!(looks.swap(0, Relaxed), MANY as usize, "looked at more than once");
         assert!((1..2 * MOST_WOKEN).contains(&longest.load(Relaxed)), "{longest:?}");
 
-        // Of one client only its own are.
+        // Filtering by client wakes only that client's sessions.
         let survey = list("10.0.0.7/32");
         registry.ask(&survey, soon()).await;
         assert_eq!((survey.finish(0).matched, looks.load(Relaxed)), (1, 1));
@@ -279,7 +278,7 @@ mod tests {
         assert_eq!(registry.ask(&list("10.0.0.0/8"), later).await, 2);
         assert_eq!(registry.ask(&list("10.0.0.2/32"), later).await, 1);
 
-        // One answers, though it has nothing to tell, and the other ends.
+        // One session is polled but reports nothing, and the other ends.
         let survey = list("10.0.0.0/8");
         let mut asking = Box::pin(registry.ask(&survey, soon()));
         assert!(asking.as_mut().now_or_never().is_none());

@@ -1,4 +1,4 @@
-//! What a session tells of itself when it is asked.
+//! How a session reports its state to a survey.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -8,13 +8,13 @@ use crate::proxy::live_connection::{Activity, ConnectionId, LiveConnection, Prot
 use super::SessionRecord;
 
 impl SessionRecord {
-    /// Whether somebody asks now.
+    /// Whether a survey is querying this session now.
     pub(in crate::proxy) fn is_asked(&self) -> bool {
         self.listener.worker.registry.is_asking()
     }
 
-    /// Tells who asks, if somebody does, that it is doing this; `more` adds what is not known here. Of
-    /// what it tells while it is polled once, the last counts.
+    /// Reports `activity` if a survey is querying this session. `more` fills in details that the
+    /// record lacks. The last report of a poll wins.
     pub(in crate::proxy) fn tell(
         &self,
         activity: Activity,
@@ -27,7 +27,7 @@ impl SessionRecord {
         }
     }
 
-    /// The output of `step`, while which it is doing this.
+    /// Runs `step`, and reports `activity` to any survey in the meantime.
     pub(in crate::proxy) async fn during<F: Future + Unpin>(
         &self,
         activity: Activity,

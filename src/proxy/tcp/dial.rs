@@ -1,5 +1,5 @@
-//! The step from an authenticated client to a connected backend: by the connection's own rule, or by
-//! the one that replaces it while the client waits for a full backend.
+//! Connects an authenticated client to a backend. If a reload replaces the rule while the client is
+//! queued, the new rule applies.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -26,7 +26,7 @@ impl Authenticated {
         if record.rule.plan.pool.queue.size > 0 {
             drop(self.admitted.client.peer.0.handshake.take());
         }
-        // Boxed: dialling ends long before the relay does, whose memory it would else take.
+        // Boxed, so that the long-lived relay does not keep the dial's memory.
         let dialed = Box::pin(self.dial_and_wait(record)).await;
         match dialed {
             Ok(dialed) => {
@@ -68,8 +68,7 @@ impl Authenticated {
         }
     }
 
-    /// Dials by the connection's own rule, and when a reload replaces that meanwhile, by the new
-    /// one.
+    /// Dials under the connection's rule, and under its replacement after a reload.
     async fn dial_and_wait(&self, record: &mut SessionRecord) -> Result<Dialed, WaitingDialError> {
         let client = &self.admitted.client;
         let plain = self.client_tls.is_none()
@@ -82,7 +81,7 @@ impl Authenticated {
             let dialing = record.rule.pool.dial_waiting(client.address, None, preamble, waiting);
             record.during(Activity::Waiting, pin!(dialing)).await
         } else if record.local {
-            // A check may be over when the header was sent: then it has found out what it wanted.
+            // A health check may disconnect right after its PROXY header.
             let dialing = self.client_watch().unless_gone(self.dial_allowed(record, None));
             let dialed = record.during(Activity::Waiting, Box::pin(dialing)).await;
             dialed.unwrap_or(Err(WaitingDialError::ClientGone))
@@ -97,15 +96,14 @@ impl Authenticated {
         }
     }
 
-    /// Dials by the rule that has replaced the connection's own while it waited: among its
-    /// backends, and by its authorization.
+    /// Dials with the backends and authorization of the rule that replaced the connection's own.
     async fn dial_by_next_rule(
         &self,
         record: &mut SessionRecord,
         mut entry: Box<QueueEntry>,
     ) -> Result<Dialed, WaitingDialError> {
         loop {
-            // There is none when the rule was removed right after.
+            // There is no next rule if a further reload has removed it.
             record.rule = record.next_rule(&record.rule).ok_or(DialError::NoBackend)?;
             let dialing = pin!(self.dial_allowed(record, Some(entry)));
             match record.during(Activity::Waiting, dialing).await {
@@ -115,8 +113,8 @@ impl Authenticated {
         }
     }
 
-    /// Dials among the backends that the client's server name leads to and its identity may use;
-    /// the first bytes that one gets are the PROXY header, then what was peeked.
+    /// Dials among the backends that the client's route and identity allow. The backend first
+    /// receives the PROXY header, then the bytes that were read ahead.
     async fn dial_allowed(
         &self,
         record: &SessionRecord,
@@ -126,7 +124,7 @@ impl Authenticated {
         let waiting = Waiting { client: Some(self.client_watch()), entry };
         let header = match rule.plan.pool.send_proxy {
             None => Vec::new(),
-            // Version 1 has no form of it that every backend takes.
+            // Version 1 has no form of LOCAL that all backends accept.
             Some(HeaderVersion::V2) if record.local => write_local(HeaderVersion::V2),
             Some(version) => self.proxy_header(version, None),
         };

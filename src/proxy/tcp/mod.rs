@@ -11,7 +11,7 @@ mod session_watch;
 
 pub(super) use session_watch::ended_silently;
 
-/// A client and its backend, connected; it holds no slot any more.
+/// A client connected to its backend. It no longer holds a handshake slot.
 pub(super) struct Connected {
     client: MaybeTlsStream,
     upstream: MaybeTlsStream,

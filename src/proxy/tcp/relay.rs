@@ -1,4 +1,4 @@
-//! The step from a connected backend to the end of the session.
+//! Relays bytes between a client and its backend until the session ends.
 
 use std::sync::Arc;
 
@@ -11,8 +11,8 @@ use crate::upstream::CutReason;
 use super::Connected;
 use super::session_watch::SessionWatch;
 
-/// What a relay holds. It stays in one piece: each part that might leave it early would take room for
-/// a flag.
+/// The resources of a relay. They are kept in one struct because separately movable parts would
+/// each need a drop flag in the future.
 struct Relaying<'a> {
     client: MaybeTlsStream,
     upstream: MaybeTlsStream,
@@ -29,7 +29,7 @@ impl Relaying<'_> {
 }
 
 impl Connected {
-    /// Carries bytes until the end. `Err`: the live sessions of the backend were cut, and both
+    /// Relays until the session ends. `Err` means that the backend's sessions were cut, and both
     /// connections are reset.
     pub(in crate::proxy) fn relay(
         self,
@@ -39,8 +39,8 @@ impl Connected {
         let session = SessionWatch { record, lease };
         let mut relaying = Relaying { client, upstream, session, pacer, permit };
         async move {
-            // As a whole, or a block captures only what it uses and the permit goes back before the
-            // relay has begun.
+            // Borrow the whole struct. Otherwise the block captures only the fields that it uses,
+            // and the permit is released before the relay starts.
             let whole = &mut relaying;
             let Relaying { client, upstream, session, pacer, .. } = whole;
             let session = &*session;
@@ -59,7 +59,7 @@ impl Connected {
                 (MaybeTlsStream::Bare(client), MaybeTlsStream::Bare(upstream)) => {
                     net::relay_or_reset(client, upstream, options, session).await
                 }
-                // Boxed: a connection without TLS need not have room for it.
+                // Boxed, so that plaintext connections do not pay for the TLS relay's memory.
                 (client, upstream) => {
                     Box::pin(net::relay_or_reset(client, upstream, options, session)).await
                 }
@@ -71,7 +71,7 @@ impl Connected {
             session.report(&end, &relaying.client);
             let record = session.record;
             Ok(match end {
-                // What the side that is left was sent may take it long to read.
+                // The remaining side may need a long time to read what was already sent.
                 RelayEnd::Failed { .. } => {
                     record.during(Activity::Closing, Box::pin(relaying.close(end))).await
                 }

@@ -1,5 +1,5 @@
-//! A session that is passed on as it is, as its backend's pool sees it: whether the backend answers at
-//! all, and whether it takes its live sessions with it.
+//! Connects a TCP session to backend health: reports whether the backend sends data, and detects
+//! when its sessions are cut.
 
 use std::time::{Duration, Instant};
 
@@ -10,10 +10,10 @@ use crate::upstream::{CutReason, Lease};
 use crate::proxy::live_connection::Activity;
 use crate::proxy::session_record::SessionRecord;
 
-/// A backend that ends a session within this, without a byte, has not served it.
+/// A session that the backend closes within this time without sending data counts as a failure.
 const AT_ONCE: Duration = Duration::from_secs(1);
 
-/// A session and its place at a backend.
+/// A session and its backend slot.
 pub(super) struct SessionWatch<'a> {
     pub(super) record: &'a SessionRecord,
     pub(super) lease: Lease,
@@ -25,8 +25,8 @@ impl SessionWatch<'_> {
         self.lease.cut_reason(|| self.record.dialed_at())
     }
 
-    /// Tells the pool of a session with `client` that came to `end` and got no byte from its backend. A
-    /// balancer's own check may be answered by nothing at all.
+    /// Reports the session to the pool if the backend closed it without sending data. Health checks
+    /// from a proxy in front are exempt, because they may legitimately get no data.
     pub(super) fn report(&self, end: &RelayEnd, client: &MaybeTlsStream) {
         let record = self.record;
         let silent = !record.local && record.bytes().1 == 0;
@@ -58,8 +58,8 @@ impl ByteCounter for SessionWatch<'_> {
     }
 }
 
-/// Whether the backend has ended a session that got no byte from it as one does that serves nobody:
-/// before `client` had ended its half, and at once. The session has `lasted` so long.
+/// Whether the backend closed a session immediately and before `client` did, as a backend does when
+/// it cannot serve anyone. The caller checks that no data was received.
 pub(in crate::proxy) fn ended_silently(
     end: &RelayEnd,
     client: &MaybeTlsStream,

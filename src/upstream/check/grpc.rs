@@ -1,4 +1,4 @@
-//! The check of a gRPC server, by the protocol that gRPC has for it.
+//! The gRPC health check (`grpc.health.v1.Health/Check`).
 
 use std::pin::pin;
 
@@ -15,7 +15,7 @@ use crate::http::grpc::{GrpcStatus, is_grpc, read_message};
 
 const METHOD: &str = "/grpc.health.v1.Health/Check";
 
-/// Asks for `service` on `stream`, whose server is called `host`.
+/// Queries the health of `service`, with `host` as the `:authority`.
 pub(super) async fn probe(
     service: &str,
     (scheme, host): (&str, &str),
@@ -45,11 +45,11 @@ pub(super) async fn probe(
     };
     let mut exchange = pin!(ask(sender, request, service));
     let mut connection = pin!(connection);
-    // The connection is driven from here and ends with us: a check leaves no task behind.
+    // Drive the connection here, so that a check leaves no task behind.
     let finding = tokio::select! {
         biased;
         finding = &mut exchange => finding,
-        // What had come before is there at once, and else nothing will come.
+        // A response that arrived before the close is ready now, and nothing more will arrive.
         ended = &mut connection => match (exchange.as_mut().now_or_never(), ended) {
             (Some(finding), _) => finding,
             (None, Err(error)) => Err(error),
@@ -60,7 +60,7 @@ pub(super) async fn probe(
         Ok(finding) => finding.into(),
         Err(error) => ProbeResult::Bad(format!("http/2: {error}")),
     });
-    // The sender is gone, so that the connection ends in order.
+    // The sender has been dropped, so the connection shuts down gracefully.
     let _ = tokio::time::timeout(FAREWELL, connection).await;
 }
 
@@ -85,7 +85,7 @@ async fn ask(
     Ok(trailers.as_ref().and_then(failure).unwrap_or_else(|| read_grpc_health(&message)))
 }
 
-/// What a status other than OK means, if there is one.
+/// The failure that a `grpc-status` other than OK describes.
 fn failure(fields: &HeaderMap) -> Option<Finding> {
     let status = GrpcStatus::parse(fields.get("grpc-status")?.as_bytes());
     let message = fields.get("grpc-message").map(|value| read_message(value.as_bytes()));
@@ -100,7 +100,7 @@ fn failure(fields: &HeaderMap) -> Option<Finding> {
     Some(Finding::Down(format!("{}{colon}{words}", status.name())))
 }
 
-/// The beginning of the body, and the trailers behind it.
+/// Reads the body up to about [`MAX_BODY`] bytes, and the trailers if it ends by then.
 async fn read(mut body: RecvStream) -> Result<(Vec<u8>, Option<HeaderMap>), h2::Error> {
     let mut message = Vec::new();
     while let Some(piece) = body.data().await {

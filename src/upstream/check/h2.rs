@@ -1,4 +1,4 @@
-//! The check of an HTTP backend that speaks HTTP/2.
+//! The HTTP health check over HTTP/2.
 
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use super::{FAREWELL, HttpProbe, MAX_HEAD};
 
 impl HttpProbe<'_> {
-    /// As [`HttpProbe::run`], by HTTP/2.
+    /// Like [`HttpProbe::run`], over HTTP/2.
     pub(super) async fn run_by_h2(
         &self,
         scheme: &str,
@@ -40,15 +40,15 @@ impl HttpProbe<'_> {
             self.evaluate(response.await.map_err(in_words)?.map(Answer)).await
         });
         let mut connection = pin!(connection);
-        // The connection is driven from here and ends with us: a check leaves no task behind.
+        // Drive the connection here, so that a check leaves no task behind.
         let found = tokio::select! {
             biased;
             found = &mut exchange => found,
-            // What had come before is there at once, and else there is an error.
+            // The exchange now completes immediately, with a buffered response or an error.
             _ = &mut connection => return exchange.await,
         };
         drop(exchange);
-        // The sender is gone, so that the connection ends in order.
+        // The sender has been dropped, so the connection shuts down gracefully.
         let _ = tokio::time::timeout(FAREWELL, connection).await;
         found
     }
@@ -64,7 +64,7 @@ fn in_words(error: ::h2::Error) -> String {
     }
 }
 
-/// The body of an answer.
+/// Adapts an HTTP/2 response stream to [`Body`].
 struct Answer(RecvStream);
 
 impl Body for Answer {

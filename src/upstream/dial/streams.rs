@@ -1,4 +1,4 @@
-//! From a request to a stream of HTTP/2 at one of the backends.
+//! Obtains an HTTP/2 stream, or an HTTP/1.1 connection as a fallback, for one request.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -14,13 +14,12 @@ use crate::upstream::pool::Pool;
 use crate::upstream::selection::{Selection, WaitingDialError};
 use crate::upstream::shared::{Given, Opened, SharedBackend, open};
 
-/// A place, what leads to its backend, whether that has served requests before, and the time spent
-/// connecting.
+/// The lease, the stream, whether its connection was reused, and the time spent connecting.
 pub(super) type Asked = (Lease, MessageStream, bool, Duration);
 
 impl Pool {
-    /// Tries the backends of `selection` until one has a stream: of a connection that `find` has or knows
-    /// of, or of one that begins with `header` and carries nothing else.
+    /// Tries the backends of `selection` until one provides a stream. The stream belongs to a
+    /// connection that `find` supplies, or to a new dedicated connection that starts with `header`.
     pub(super) async fn ask_any(
         self: &Arc<Self>,
         selection: &mut Selection<'_>,

@@ -139,7 +139,7 @@ impl PoolInner {
             shared_cap.on_more(Box::new(move || queue.place_freed()));
             shared_cap
         });
-        // The previous pacer when its rate and key are the same.
+        // Reuse the previous pacer if its rate and key are unchanged.
         let pacer = |way: &str, rate: Option<NonZeroU64>, before: Option<&Arc<Pacer>>| {
             let rate = rate?;
             let limit = self.plan.shared_bandwidth.map(|rule| rule.part("backend").part(way));
@@ -153,7 +153,7 @@ impl PoolInner {
         let adaptive = cap.filter(|_| self.plan.adaptive).map(|cap| {
             let before = before.and_then(|backend| backend.adaptive.as_ref());
             let same = before.filter(|before| before.most() == cap.get()).cloned();
-            // All nodes try the same backend at the same moment, and each backend at another.
+            // All nodes measure a backend at the same moment, and each backend at a different one.
             let phase = Duration::from_millis(time::unix_ms()) + Duration::from_nanos(stable_id);
             same.unwrap_or_else(|| Arc::new(AdaptiveCap::new(cap.get(), now, phase)))
         });
@@ -204,7 +204,7 @@ impl PoolInner {
                 (None, health)
             }
         };
-        // Without checks an old verdict would never be corrected: it is not taken over.
+        // Without checks, an inherited verdict would never be corrected.
         let verdict = before.filter(|_| !unchecked).unwrap_or_else(|| {
             let key = BackendKey { rule: self.plan.rule.clone(), address };
             Arc::new(VerdictEntry::new(Arc::clone(&self.deps.verdicts), key))

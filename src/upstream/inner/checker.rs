@@ -14,11 +14,11 @@ use crate::base::time;
 use crate::upstream::backend::PoolBackend;
 use crate::upstream::check::{MysqlTransport, Target, check};
 
-/// Least pause between two checks of a backend, whatever the plan says.
+/// Minimum time between two checks of a backend, whatever the configuration.
 const MIN_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Checks one backend: at once, then every interval unless other nodes do, and whenever it is
-/// poked.
+/// Checks a backend immediately, then at every interval unless other nodes check it, and whenever
+/// `poke` is notified.
 pub(super) async fn run(inner: Arc<PoolInner>, backend: Arc<PoolBackend>, poke: Arc<Notify>) {
     let plan = &inner.plan;
     let address = backend.counters.address;
@@ -38,8 +38,8 @@ pub(super) async fn run(inner: Arc<PoolInner>, backend: Arc<PoolBackend>, poke: 
         let found = check(&plan.check, target, &mut transport).await;
         let now = time::now();
         inner.apply_check(address, found, now.saturating_duration_since(began), now);
-        // Up to a tenth early, never late: nodes that started together drift apart, and a dead
-        // backend is found within the promised time.
+        // Jitter of up to 10%, always early: nodes that started together drift apart, and a dead
+        // backend is still detected within the documented time.
         let pause = plan.check.interval.mul_f64(rng.random_range(0.9..=1.0));
         tokio::select! {
             () = next_check(&inner, address, began + pause.max(MIN_INTERVAL)) => {}
@@ -48,8 +48,8 @@ pub(super) async fn run(inner: Arc<PoolInner>, backend: Arc<PoolBackend>, poke: 
     }
 }
 
-/// Waits until the next check is due; for ever when other nodes check by then: this node is poked
-/// when it is to check again.
+/// Waits until `at`, or indefinitely if the check is then delegated to other nodes. The caller is
+/// notified when it has to take over.
 async fn next_check(inner: &PoolInner, address: SocketAddr, at: Instant) {
     sleep_until(at.into()).await;
     if inner.delegated(address) {

@@ -1,6 +1,8 @@
-//! Circuits of a pool's backends: opened when requests fail here or at most nodes, closed by a probe.
-//! What happens to a circuit may come from a worker, from the cluster or from a pool that was
-//! replaced; one function sees what has changed, and brings it into effect.
+//! Circuit breaking for a pool's backends. A circuit opens when requests fail on this node or on
+//! most nodes, and closes after a successful probe.
+//!
+//! Workers, the cluster and a replaced pool can all change a circuit. `apply_circuits` detects the
+//! changes and applies them to the pool.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,22 +21,22 @@ use crate::upstream::subset::BackendFilter;
 /// The log target, which `log.level` filters can name.
 const LOG: &str = "tidegate::upstream::circuits";
 
-/// While a circuit is open, or a share of failures is counted, the pool looks this often.
+/// How often circuits are evaluated while one is open or an error rate is configured.
 const LOOK: Duration = Duration::from_secs(1);
-/// A probe that is due waits so long for a request that may be sent again when it fails, unless none has
-/// come for as long.
+/// How long a due probe waits for a retryable request. It does not wait if there was none for this
+/// long.
 const UNREPEATABLE: Duration = Duration::from_secs(1);
-/// And so long, where clients belong to backends, for a client of this one.
+/// With consistent hashing, how long a due probe waits for a client that hashes to the backend.
 const STRANGER: Duration = Duration::from_secs(10);
 
-/// A request that may become a probe.
+/// A request that could serve as a probe.
 #[derive(Clone, Copy)]
 pub(in crate::upstream) struct ProbeRequest<'a> {
-    /// The backends that it may use; `None`: all.
+    /// The backends that it may use; `None` allows all.
     pub(in crate::upstream) only: Option<BackendFilter<'a>>,
-    /// By which consistent hashing chooses.
+    /// Its key for consistent hashing.
     pub(in crate::upstream) key: u64,
-    /// It may be sent again when it fails.
+    /// It can be retried if it fails.
     pub(in crate::upstream) repeatable: bool,
 }
 
@@ -47,19 +49,20 @@ pub(in crate::upstream) struct StartedProbe {
 }
 
 impl PoolInner {
-    /// The breaker, when it opens circuits.
+    /// The circuit breaker, if it is configured to open circuits.
     fn breaker(&self) -> Option<&BreakerPlan> {
         self.plan.breaker.as_ref().filter(|breaker| breaker.opens())
     }
 
-    /// Failures in a row after which something is to happen.
+    /// The number of consecutive failures that opens the circuit or ejects the backend.
     pub(in crate::upstream) fn failures_allowed(&self) -> u32 {
         let breaker = self.breaker().map(|breaker| breaker.failures);
         breaker.filter(|failures| *failures > 0).unwrap_or(self.plan.outlier.failures)
     }
 
-    /// Opens the circuit of a backend after failures in a row, unless it must stay in use; whether that
-    /// takes the place of an ejection.
+    /// Opens the backend's circuit after enough consecutive failures, unless it must stay in
+    /// service. Returns whether the breaker handles consecutive failures instead of outlier
+    /// ejection.
     pub(in crate::upstream) fn open_failing(
         &self,
         counters: &BackendCounters,
@@ -84,14 +87,14 @@ impl PoolInner {
         true
     }
 
-    /// The right to probe a backend, where there may be other nodes.
+    /// The cluster-wide permit to probe a backend, if this node can have peers.
     pub(in crate::upstream) fn probe_cap(&self, backend: u64) -> Option<Arc<SharedCap>> {
         self.breaker().filter(|_| !self.deps.peers.alone())?;
         let limit = LimitId::of_rule(&self.plan.rule).part("probe");
         Some(self.deps.permits.shared_cap(CapKey { limit, key: KeyHash(backend) }, 1))
     }
 
-    /// Something has happened to a circuit.
+    /// Applies a change that a probe has made to a circuit.
     pub(in crate::upstream) fn circuits_changed(&self, now: Instant) {
         let mut state = self.state.lock();
         if !state.closed {
@@ -101,7 +104,7 @@ impl PoolInner {
         }
     }
 
-    /// Applies what comes by time, and what the other nodes say.
+    /// Applies timers, error rates and the peers' reports.
     pub(in crate::upstream) fn tick_circuits(&self, state: &mut PoolState, now: Instant) {
         let Some(breaker) = self.breaker() else { return };
         if self.repeatable_came.swap(false, Ordering::Relaxed) {
@@ -121,7 +124,7 @@ impl PoolInner {
             let too_many = too_many.map(|RequestTotals { requests, failures }| {
                 format!("{failures} of {requests} requests failed")
             });
-            // One that had to stay in use when it began to fail.
+            // Covers a backend that had to stay in service when it started to fail.
             let in_a_row = counters.failures_in_a_row.load(Ordering::Relaxed);
             let goes_on = (breaker.failures > 0 && in_a_row >= breaker.failures)
                 .then(|| format!("requests keep failing, {in_a_row} in a row"));
@@ -140,13 +143,13 @@ impl PoolInner {
                 }
                 None => counters.circuit().join_peers(now, breaker.open_for),
             }
-            // Counted against the share that may be out, before the next one.
+            // Apply it now, so that it counts against `max_ejected` for the next backend.
             self.apply_circuits(state, now);
         }
         self.apply_circuits(state, now);
     }
 
-    /// Brings into effect what has become of the circuits.
+    /// Updates the pool's state to match the circuits, and reports those that opened or closed.
     fn apply_circuits(&self, state: &mut PoolState, now: Instant) {
         let rule = &self.plan.rule;
         for entry in state.backends_mut() {
@@ -177,7 +180,7 @@ impl PoolInner {
         self.refresh(state, now, false);
     }
 
-    /// When circuits change by time alone.
+    /// When the circuits next need to be evaluated.
     pub(in crate::upstream) fn next_circuit_change(
         &self,
         state: &PoolState,
@@ -193,15 +196,15 @@ impl PoolInner {
         probes.chain(look).min()
     }
 
-    /// Begins to probe a backend with `request`, if it is time for one. Until the probe has ended no other
-    /// begins here.
+    /// Starts a probe with `request` if one is due. This node starts no other probe of that backend
+    /// until this one ends or times out.
     pub(in crate::upstream) fn begin_probe(
         &self,
         now: Instant,
         request: ProbeRequest<'_>,
     ) -> Option<StartedProbe> {
         let open_for = self.breaker()?.open_for;
-        // Whoever holds the lock may be another request that begins it.
+        // If the lock is held, another request may be starting the probe.
         let mut state = self.state.try_lock()?;
         let suits = |entry: &&BackendEntry| state.suits(entry, &request, self, now);
         let entry = state.to_probe(self, now).find(suits)?;
@@ -213,8 +216,8 @@ impl PoolInner {
 }
 
 impl PoolState {
-    /// Whether the circuit of one more backend may be open: not beyond the share that may be out, and
-    /// not that of the last one in use, unless all may be.
+    /// Whether one more circuit may open. `max_ejected` applies, and the last usable backend stays
+    /// in service unless that limit is 100%.
     fn may_open(&self, counters: &BackendCounters, pool: &PoolInner) -> bool {
         let plan = &pool.plan;
         let takes = |entry: &&BackendEntry| entry.backend.weight > 0 && !self.is_drained(entry);
@@ -233,8 +236,8 @@ impl PoolState {
                 || all().any(|entry| entry.address() != counters.address && in_use(entry)))
     }
 
-    /// Whether `request` is the right one to probe a backend with. One that cannot be sent again, or whose
-    /// client belongs to another backend, is only when no better one comes for a while.
+    /// Whether `request` is suitable as a probe. A request that cannot be retried, or whose client
+    /// hashes to another backend, is used only after waiting for a better one.
     fn suits(
         &self,
         entry: &BackendEntry,
@@ -262,8 +265,8 @@ impl PoolState {
             && (pool.plan.policy != Policy::ConsistentHash || waited >= STRANGER || belongs())
     }
 
-    /// Backends that it is time to probe. Those that are down by their checks are left to these, and
-    /// backups until they are needed.
+    /// The backends with a due probe. Excludes those that fail their health checks, and backups
+    /// while a primary is usable.
     fn to_probe<'a>(
         &'a self,
         pool: &'a PoolInner,

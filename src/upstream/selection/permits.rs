@@ -1,4 +1,4 @@
-//! Requests for permits, where the cap on a backend is over all nodes together.
+//! Permit requests for cluster-wide backend connection limits.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -14,15 +14,15 @@ use crate::upstream::pool::Pool;
 use crate::upstream::selection_order::PlaceResult;
 use crate::upstream::subset::Subset;
 
-/// Backends whose permits are requested for one connection.
+/// Maximum number of backends for which one connection requests permits.
 const MAX_REQUESTS: usize = 4;
-/// Requests in a row for one backend while other connections are quicker to take the permit.
+/// Maximum number of requests for one backend while other connections keep taking the permit first.
 const MAX_LOST_RACES: usize = 50;
-/// Between two requests for the connections in the queue.
+/// The delay between permit requests on behalf of the queue.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Pool {
-    /// Requests permits of `backend` from their owner.
+    /// Requests permits for `backend` from the node that owns them.
     pub(super) async fn request_permit(&self, backend: &PoolBackend) -> OwnerReply {
         match (&backend.shared_cap, backend.cap) {
             (Some(shared_cap), Some(cap)) => self.permits().request(shared_cap.key(), cap).await,
@@ -30,8 +30,8 @@ impl Pool {
         }
     }
 
-    /// Requests permits once for all connections in the queue, and waits a moment; only one of them
-    /// does so at a time. Permits that come are handed out in the queue's order.
+    /// Requests permits on behalf of the whole queue, then sleeps briefly. Only one waiter does
+    /// this at a time, and granted permits are handed out in queue order.
     pub(super) async fn request_for_queue(
         &self,
         pick: PickSeed,
@@ -39,15 +39,15 @@ impl Pool {
         subset: Option<&Subset>,
     ) {
         if let Some(_requesting) = self.queue().begin_request(subset) {
-            // None of a subset of an older set: its dial is about to be woken by the change.
+            // A subset of an older set gets nothing. The change is about to wake its dial.
             let set = self.view().load();
             let backends = set.order_of(subset).map(|order| order.with_shared_caps(pick, failed));
             drop(set);
             for backend in backends.into_iter().flatten().take(MAX_REQUESTS) {
                 self.request_permit(&backend).await;
             }
-            // Permits also come free by connections of an earlier rule of this name, which do not
-            // know this queue.
+            // Connections of an earlier rule with the same name also release permits, but do not
+            // notify this queue.
             self.queue().place_freed();
             sleep(REQUEST_INTERVAL).await;
         } else {
@@ -57,13 +57,13 @@ impl Pool {
 }
 
 impl Selection<'_> {
-    /// A place at a backend that is full only as far as this node's permits go, by one more permit.
+    /// Requests another permit for a backend that has only used up this node's permits.
     pub(super) async fn request_place(&mut self) -> Result<Option<Lease>, WaitingDialError> {
         if self.pool.plan().shared_caps.is_none() {
             return Ok(None);
         }
         let client = self.waiting.client;
-        // Boxed: rare, and takes no room in other dials.
+        // Boxed, so that this rare case does not enlarge every dial future.
         Box::pin(async {
             tokio::select! {
                 biased;
@@ -74,13 +74,13 @@ impl Selection<'_> {
         .await
     }
 
-    /// Requests a permit of the first backend in this dial's order, then of the next.
+    /// Requests a permit for each backend in selection order until a slot is available.
     async fn request_permits(&mut self) -> Option<Lease> {
         for backend in self.with_shared_caps().into_iter().take(MAX_REQUESTS) {
             for _ in 0..MAX_LOST_RACES {
                 match self.pool.request_permit(&backend).await {
                     OwnerReply::Granted { .. } => {
-                        // Another connection may have been quicker: any place will do.
+                        // Another connection may have taken the permit, so accept any free slot.
                         if let PlaceResult::Place(lease) = self.take_place() {
                             return Some(lease);
                         }

@@ -1,4 +1,4 @@
-//! The request that tries a backend whose circuit is open.
+//! Uses a request as the probe of a backend whose circuit is open.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::upstream::inner::{ProbeRequest, StartedProbe};
 use crate::upstream::probe::Probe;
 
 impl Selection<'_> {
-    /// A place at a backend that is to be probed, when it is time for that and this request may.
+    /// Takes a slot at a backend whose probe is due, if this request is suitable.
     pub(super) async fn probe(&mut self) -> Option<Lease> {
         let Selection { pool, only, pick, repeatable, .. } = *self;
         let request = ProbeRequest { only, key: pick.client, repeatable };
@@ -31,7 +31,7 @@ impl Selection<'_> {
         if lease.is_some() || probed.shared_cap.is_none() {
             return lease;
         }
-        // A backend without requests has no permits here.
+        // This node holds no permits for a backend that receives no requests.
         match pool.request_permit(&probed).await {
             OwnerReply::Granted { .. } => probed.take_place(),
             OwnerReply::Refused { .. } => None,

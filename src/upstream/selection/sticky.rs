@@ -1,4 +1,4 @@
-//! The backend that a client keeps comes first, as long as it may be used:
+//! Sticky sessions: a client's own backend is preferred for as long as it is usable.
 //!
 //! | it is | its clients |
 //! | --- | --- |
@@ -21,24 +21,24 @@ use crate::upstream::pool::Pool;
 use crate::upstream::sticky::KeptBackend;
 use crate::upstream::subset::SetInputs;
 
-/// What became of a client's own backend.
+/// The availability of a client's sticky backend.
 enum OwnPlace {
     Free(Lease),
-    /// It may be waited for.
+    /// The client may queue for it.
     Full(SocketAddr),
     Lost,
 }
 
 impl Pool {
-    /// Whether `kept` is one of its backends, in whatever state.
+    /// Whether `kept` is one of the pool's backends, in any state.
     pub(crate) fn has(&self, kept: &KeptBackend) -> bool {
         self.view().load().find(kept).is_some()
     }
 
-    /// Resolves when the backend at `own` is not used any more.
+    /// Resolves when the backend at `own` is no longer usable.
     async fn loses(&self, own: SocketAddr) {
         loop {
-            // Subscribed before the set is read, so that no change is missed.
+            // Subscribe before reading the set, so that no change is missed.
             let changed = self.queue().changed();
             let used = {
                 let set = self.view().load();
@@ -56,19 +56,19 @@ impl Pool {
 }
 
 impl Selection<'_> {
-    /// A place at the client's own backend, which is looked for once; `None`: it has none, or cannot
-    /// keep it.
+    /// Takes a slot at the sticky backend, which is tried only once. Returns `None` if there is
+    /// none or it is unavailable.
     pub(super) async fn next_kept(&mut self) -> Result<Option<Lease>, WaitingDialError> {
         let Some(kept) = self.kept.take() else { return Ok(None) };
         match self.own_place(kept) {
             OwnPlace::Free(lease) => Ok(Some(lease)),
-            // Boxed: waiting is rare, and takes no room in other dials.
+            // Boxed, so that rare queuing does not enlarge every dial future.
             OwnPlace::Full(own) => Box::pin(self.wait_for(own)).await,
             OwnPlace::Lost => Ok(None),
         }
     }
 
-    /// A place at the client's own backend `kept`, when there is one at once.
+    /// Takes a slot at the sticky backend if one is free now.
     pub(super) fn try_kept(&mut self, kept: &KeptBackend) -> Option<Lease> {
         match self.own_place(kept) {
             OwnPlace::Free(lease) => Some(lease),
@@ -84,17 +84,17 @@ impl Selection<'_> {
         let address = backend.counters.address;
         let allowed = self.only.is_none_or(|only| only(&backend.name, address));
         let Eligibility { backup, condition, .. } = set.inputs().eligibility[index];
-        // The others are used when there is nothing better, as the order has it.
+        // A backup or unhealthy backend qualifies only while it is in the first tier.
         let healthy = !backup && condition != Condition::Out;
         let used = healthy || self.with_order(|order, _, _| order.begins_with(address));
         if !allowed || !used || self.failed.contains(&address) {
             return OwnPlace::Lost;
         }
         let queued = pool.plan().queue.size > 0;
-        // Places that come free belong to those who wait.
+        // Released slots belong to the queued connections.
         let others_wait = self.waiting.entry.is_some() || (queued && pool.queue().waiting() > 0);
         if !others_wait && let Some(lease) = backend.take_place() {
-            // Else each of their requests would have a connection of its own.
+            // Keep idle connections to it, or every sticky request would open a new one.
             if !lease.takes_new_clients() {
                 backend.counters.is_kept.store(true, Ordering::Relaxed);
             }
@@ -106,7 +106,8 @@ impl Selection<'_> {
         }
     }
 
-    /// Waits for a place at `own`, as if there were no other backend. `None`: it took too long.
+    /// Queues for a slot at one backend only. Returns `None` if the wait times out or the backend
+    /// becomes unusable.
     async fn wait_for(&mut self, own: SocketAddr) -> Result<Option<Lease>, WaitingDialError> {
         let allowed = self.only;
         let only = |name: &Endpoint, address: SocketAddr| {

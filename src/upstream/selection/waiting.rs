@@ -1,4 +1,4 @@
-//! The wait for a full backend, and its ends.
+//! Waiting in the backend queue.
 
 use std::future::pending;
 use std::pin::pin;
@@ -16,32 +16,32 @@ use crate::upstream::queue::{PlaceRequest, QueueEntry, QueueFull, QueueReply};
 use crate::upstream::selection_order::PlaceResult;
 use crate::upstream::subset::Subset;
 
-/// An adaptive limit also rises when nothing is answered for so long: what is under way may all be long
-/// polls, which give no place back. Somebody has to ask.
+/// How often waiters recheck an adaptive limit. The limit also rises when no responses arrive,
+/// because all requests in flight may be long polls, but it does so only when it is queried.
 const SILENCE: Duration = Duration::from_secs(1);
 
-/// How a dial waits for a full backend.
+/// The queuing state of a dial.
 #[derive(Debug, Default)]
 pub(crate) struct Waiting<'a> {
-    /// The client, watched meanwhile; it goes over to the pool that replaces this one.
+    /// The client, which is watched for a disconnect. If set, the dial moves to a replacement pool.
     pub(crate) client: Option<ClientWatch<'a>>,
-    /// Its entry in the queue, when it comes from a pool that was replaced.
+    /// Its existing queue entry, if it comes from a replaced pool.
     pub(crate) entry: Option<Box<QueueEntry>>,
 }
 
-/// Why a dial for a client that is watched gave no connection.
+/// Why a dial for a watched client produced no connection.
 #[derive(Debug)]
 pub(crate) enum WaitingDialError {
-    /// The dial has failed, as one without a watched client may.
+    /// An ordinary dial failure.
     Failed(DialError),
-    /// The client has gone.
+    /// The client disconnected.
     ClientGone,
-    /// Another pool has replaced this one: that one is to be dialled, with this entry in the queue.
+    /// The pool was replaced. Dial the new pool with this queue entry.
     PoolReplaced(Box<QueueEntry>),
 }
 
 impl WaitingDialError {
-    /// The `last` attempt's error instead, which says more than that no backend is left.
+    /// Prefers the `last` attempt's error, which is more informative than "no backend".
     pub(crate) fn or_last(self, last: Option<DialError>) -> Self {
         match (self, last) {
             (WaitingDialError::Failed(_), Some(last)) => WaitingDialError::Failed(last),
@@ -57,7 +57,7 @@ impl From<DialError> for WaitingDialError {
 }
 
 impl From<WaitingDialError> for DialError {
-    /// For a dial without a watched client, which can only fail.
+    /// For dials without a watched client, where only `Failed` occurs.
     fn from(error: WaitingDialError) -> Self {
         match error {
             WaitingDialError::Failed(error) => error,
@@ -69,7 +69,7 @@ impl From<WaitingDialError> for DialError {
 }
 
 impl Selection<'_> {
-    /// All are full, as far as this node knows, and nobody waits yet.
+    /// Continues when all backends are full on this node and the queue is empty.
     pub(super) async fn next_of_full(&mut self) -> Result<Lease, WaitingDialError> {
         if let Some(lease) = self.request_place().await? {
             return Ok(lease);
@@ -77,16 +77,16 @@ impl Selection<'_> {
         if self.pool.plan().queue.size == 0 || !self.waits {
             return Err(DialError::Full.into());
         }
-        // Boxed: waiting is rare, and takes no room in other dials.
+        // Boxed, so that rare queuing does not enlarge every dial future.
         Box::pin(self.wait()).await
     }
 
-    /// Others wait, or this one does already.
+    /// Continues when this or another connection is already queued.
     pub(super) async fn next_of_queue(&mut self) -> Result<Lease, WaitingDialError> {
         if (self.waiting.entry.is_some() || self.only.is_some() || self.tried > 0)
             && self.with_order(|order, _, failed| order.is_exhausted(failed))
         {
-            // The others wait for backends that this one may not use; it has nothing to wait for.
+            // The queue is waiting for backends that this connection cannot use.
             return Err(DialError::NoBackend.into());
         }
         if !self.waits {
@@ -95,11 +95,11 @@ impl Selection<'_> {
         Box::pin(self.wait()).await
     }
 
-    /// Waits for a place at a backend that may be used; which ones may is found anew whenever the
+    /// Waits for a slot at an allowed backend. The allowed subset is recomputed whenever the
     /// backend set changes.
     async fn wait(&mut self) -> Result<Lease, WaitingDialError> {
         let pool = self.pool;
-        // Subscribed before the set is read, so that no change is missed.
+        // Subscribe before reading the set, so that no change is missed.
         let mut changed = pin!(pool.queue().changed());
         let subset = self.current_subset();
         let mut entry = match self.enqueue(subset) {
@@ -110,7 +110,7 @@ impl Selection<'_> {
         let mut aborted = pin!(aborted(self.waiting.client));
         let reply = loop {
             tokio::select! {
-                // A client that has gone gets no place, though one came free in the same moment.
+                // A disconnect takes priority over a slot that is granted at the same moment.
                 biased;
                 () = &mut aborted => return Err(WaitingDialError::ClientGone),
                 reply = entry.reply() => break reply,
@@ -155,8 +155,8 @@ impl Selection<'_> {
         pool.queue().enqueue(size, now..until, request)
     }
 
-    /// A place in spite of a full queue: where the connections in it wait for other backends, there
-    /// may be one that none of them can use.
+    /// Takes a slot although the queue is full. This succeeds if the waiters are restricted to
+    /// other backends.
     fn bypass(&mut self, full: QueueFull) -> Result<Lease, DialError> {
         if full.mixed {
             self.pool.queue().serve();
@@ -168,7 +168,7 @@ impl Selection<'_> {
     }
 }
 
-/// Resolves when the client has gone, if one is watched.
+/// Resolves when the watched client disconnects, or never if there is none.
 pub(super) async fn aborted(client: Option<ClientWatch<'_>>) {
     match client {
         Some(client) => client.gone().await,

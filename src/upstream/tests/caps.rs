@@ -123,7 +123,7 @@ async fn a_new_dial_does_not_pass_those_in_the_queue() {
     let held = pool.dial(client(), None).await.unwrap();
     let first = dial(&pool);
     until("the first waits", || pool.snapshot().queued == 1).await;
-    // Freed and requested at the same moment: the place belongs to the first already.
+    // The slot is released and requested at the same moment, but already belongs to the waiter.
     drop(held);
     let late = dial(&pool);
     let first = first.await.unwrap().unwrap();
@@ -177,7 +177,7 @@ async fn a_place_handed_to_a_dial_that_was_just_cancelled_goes_to_the_next() {
     until("it waits", || pool.snapshot().queued == 1).await;
     let stays = dial(&pool);
     until("both wait", || pool.snapshot().queued == 2).await;
-    // Handed over, but on this single thread the receiver has not run yet when it is aborted.
+    // The slot is handed over, but on this single thread the receiver is aborted before it runs.
     drop(held);
     gives_up.abort();
     stays.await.unwrap().unwrap();

@@ -1,11 +1,10 @@
-//! Pools of many nodes over the same backends, with a simulated exchange of votes that loses
-//! nothing.
+//! Pools on many nodes with the same backends, and a lossless simulated exchange of votes.
 
 use super::*;
 use crate::base::RuleName;
 use crate::health::LocalVerdicts;
 
-/// The verdicts of all nodes, and which nodes can be heard.
+/// The verdicts of all nodes, and which nodes are reachable.
 #[derive(Default)]
 struct Cluster {
     nodes: Mutex<Vec<Node>>,
@@ -14,7 +13,7 @@ struct Cluster {
 struct Node {
     id: u64,
     verdicts: Arc<LocalVerdicts>,
-    /// It is alive and not muted.
+    /// Its votes reach the other nodes.
     heard: bool,
 }
 
@@ -65,7 +64,7 @@ fn checkers(pools: &[Arc<Pool>], address: SocketAddr) -> Vec<u64> {
     (1..).zip(pools).filter(checks).map(|(id, _)| id).collect()
 }
 
-/// Checks that arrive at a server within two seconds, per second.
+/// The checks per second that `server` receives, measured over 2 s.
 async fn rate(server: &Server) -> f64 {
     let before = server.accepted.lock().len();
     let began = time::now();
@@ -88,7 +87,7 @@ async fn a_backend_is_checked_by_three_of_many_and_all_know_when_it_dies_and_ret
         [address, other].iter().all(|at| checkers(&pools, *at).len() == 3)
     })
     .await;
-    // Three nodes, a check every 180 to 200 ms each; twelve would check 60 times a second.
+    // Three nodes each check every 180 to 200 ms. Twelve would send 60 checks per second.
     let rate = rate(&a).await;
     assert!((10.0..24.0).contains(&rate), "{rate} checks a second");
     a.stop().await;
@@ -112,7 +111,7 @@ async fn when_checkers_fall_silent_others_follow_and_no_live_backend_is_dropped(
     let (cluster, pools) = Cluster::start(12, &plan_of(&[a.address]));
     until("three check", || checkers(&pools, a.address).len() == 3).await;
     let first = checkers(&pools, a.address);
-    // All three at once, which is the worst.
+    // The worst case: all three at the same time.
     first.iter().for_each(|id| cluster.set_heard(*id, false));
     until("three others check", || {
         let now: Vec<u64> =
@@ -131,10 +130,10 @@ async fn when_checkers_fall_silent_others_follow_and_no_live_backend_is_dropped(
 
 #[tokio::test]
 async fn a_node_that_delegates_a_check_checks_at_once_when_a_connect_fails() {
-    // Its peers are on the other side of something: to them the backend is up.
+    // A network partition: the peers see this backend as up.
     let (cut_off, b) = (dead(), Server::start().await);
     let mut plan = plan_of(&[cut_off.1, b.address]);
-    // Only the first check and one that is requested come in time.
+    // Within the test, only the first check and triggered checks run.
     plan.check.interval = Duration::from_secs(3600);
     plan.check.fall = 1;
     let cluster = Arc::new(Cluster::default());
@@ -148,7 +147,7 @@ async fn a_node_that_delegates_a_check_checks_at_once_when_a_connect_fails() {
         }
         cluster.nodes.lock().push(Node { id, verdicts, heard: true });
     }
-    // A node id that stands behind three speakers for both backends.
+    // A node ID that ranks behind three voters for both backends.
     let own = (100..).find(|own| {
         let window = PeerVotes(Arc::clone(&cluster), *own);
         let sharing = window.check_sharing();
@@ -165,7 +164,7 @@ async fn a_node_that_delegates_a_check_checks_at_once_when_a_connect_fails() {
         state(&pool, cut_off.1) == BackendState::Down
     })
     .await;
-    // The verdict is its own and differs from theirs: it goes on checking that one alone.
+    // Its verdict differs from the peers', so it keeps checking that backend.
     assert!(of(&pool, cut_off.1).checked_here);
     until("it leaves the other to the others", || !of(&pool, b.address).checked_here).await;
     let address = b.address;

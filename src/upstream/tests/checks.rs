@@ -32,7 +32,7 @@ async fn a_backend_that_stops_is_down_within_its_check_time_and_comes_back() {
     a.stop().await;
     let began = time::now();
     until("it is down", || state(&pool, address) == BackendState::Down).await;
-    // Three failures, the first one interval away at most; the rest is for a loaded machine.
+    // Three failed checks, plus a margin for a loaded host.
     assert!(began.elapsed() < Duration::from_millis(3 * 50 + 2000), "{:?}", began.elapsed());
     assert_eq!(
         verdicts.of(&"web".into(), address).map(|own| own.report.verdict),
@@ -89,7 +89,7 @@ async fn sessions_learn_that_their_backend_went_down_where_the_plan_says_so() {
     }
 }
 
-/// Of three nodes of a database only the leader passes: 20 of 30 writes went to the others.
+/// Only the leader of a three-node database passes its check, and the replicas must get no writes.
 #[tokio::test]
 async fn backends_that_fail_their_check_get_nothing_however_few_are_left() {
     let (leader, replicas) = (Server::start().await, [dead(), dead()]);
@@ -100,7 +100,7 @@ async fn backends_that_fail_their_check_get_nothing_however_few_are_left() {
     assert_eq!((status.panic, of(&pool, replicas[0].1).connect_failures), (false, 0));
 }
 
-/// Answers every request with `answer`, in two pieces.
+/// A server that replies to every request with `answer`, in two writes.
 async fn http(answer: &'static str) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -248,9 +248,8 @@ async fn a_backend_that_comes_up_starts_slowly() {
     assert_eq!(spread(&pool, 22).await[&address], 2, "a tenth of its weight");
 }
 
-/// A backend that takes TLS, behind a PROXY header of version 1 with the addresses of its connection
-/// where it is `proxied`, and answers HTTP there: with 421 to who calls it by another name than
-/// `host`.
+/// An HTTPS backend. If `proxied`, it requires a version 1 PROXY header with the connection's own
+/// addresses. It returns 421 unless the `Host` header matches `host`.
 async fn tls_backend(proxied: bool, host: Option<&'static str>) -> SocketAddr {
     let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let key = rustls::pki_types::PrivateKeyDer::try_from(made.signing_key.serialize_der()).unwrap();
@@ -314,13 +313,13 @@ async fn a_check_reaches_its_backend_as_clients_do_by_tls_and_with_a_proxy_heade
     let (up, message) = first_result(tls_plan(tls_backend(false, None).await, http())).await;
     assert_eq!((up, &*message), (BackendState::Up, "status 200"));
 
-    // Some backends refuse `UNKNOWN`, which says nothing of a client either.
+    // Some backends reject `UNKNOWN`.
     let address = tls_backend(true, None).await;
     let with_header = PoolPlan { send_proxy: Some(HeaderVersion::V1), ..tls_plan(address, http()) };
     let (up, message) = first_result(with_header).await;
     assert_eq!((up, &*message), (BackendState::Up, "status 200"));
 
-    // Accepting is not enough where clients need TLS.
+    // A TCP accept is not enough if the backend uses TLS.
     let silent = Server::start().await;
     let (down, message) = first_result(tls_plan(silent.address, CheckKind::Tcp)).await;
     assert_eq!(down, BackendState::Down);
@@ -332,8 +331,8 @@ async fn a_check_reaches_its_backend_as_clients_do_by_tls_and_with_a_proxy_heade
     assert_eq!((up, &*message), (BackendState::Up, "connected"), "a port of its own is plain");
 }
 
-/// The fault was: a server with several names answers a request for another one than TLS asked for
-/// with 421, or by another application.
+/// If `Host` differs from the SNI name, a server with virtual hosts returns 421 or serves another
+/// site.
 #[tokio::test]
 async fn an_http_check_calls_its_backend_as_tls_does() {
     let http = |host: Option<&str>| CheckKind::Http {

@@ -12,13 +12,13 @@ fn after(failures: u32, open_for: Duration) -> BreakerPlan {
     BreakerPlan { failures, open_for, ..BreakerPlan::default() }
 }
 
-/// The place of one request.
+/// Takes a slot for one request.
 async fn place(pool: &Pool) -> Result<Lease, DialError> {
     let mut selection = pool.select(Choice::of(client()), Waiting::default())?;
     selection.next().await.map_err(DialError::from)
 }
 
-/// A place at this backend.
+/// Takes a slot at the backend at `address`.
 async fn place_at(pool: &Pool, address: SocketAddr) -> Lease {
     for _ in 0..100 {
         let lease = place(pool).await.unwrap();
@@ -33,7 +33,7 @@ fn answer(lease: &Lease, status: u16) {
     lease.report_request((0, time::now()), Ok((status, Duration::ZERO)));
 }
 
-/// Where `count` requests go, each of which is answered well.
+/// Sends `count` successful requests and counts them per backend.
 async fn went(pool: &Pool, count: usize) -> HashMap<SocketAddr, usize> {
     let mut went = HashMap::new();
     for _ in 0..count {
@@ -97,7 +97,7 @@ async fn an_answer_that_breaks_off_is_one_failure_whatever_it_was_before() {
     }
 }
 
-/// As a client that stops in its upload.
+/// For example, a probe whose client stalls in its upload.
 #[tokio::test]
 async fn a_probe_that_tells_nothing_does_not_keep_a_good_backend_out() {
     let (bad, good) = (dead(), dead());
@@ -143,7 +143,7 @@ async fn a_probe_is_rather_a_request_that_may_be_sent_again_and_a_client_that_be
     }
 }
 
-/// The fault was: each probe waited a second for a better request, also where there are none, as with gRPC.
+/// A probe must not wait for a retryable request if there never are any, as with gRPC.
 #[tokio::test]
 async fn where_no_request_may_be_sent_again_the_circuit_is_open_no_longer_than_it_should() {
     let (bad, good) = (dead(), dead());
@@ -276,7 +276,7 @@ async fn a_reload_keeps_the_circuit_and_hears_of_the_probe_under_way() {
     assert_eq!(of(&off, bad.1).circuit, None);
 }
 
-/// What a pool that replaces `old` is given.
+/// The dependencies for a pool that replaces `old`.
 fn old_deps(old: &Pool) -> PoolDeps {
     old.shared().deps.clone()
 }

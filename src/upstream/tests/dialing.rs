@@ -54,7 +54,7 @@ async fn attempts_are_bounded_and_no_backend_is_tried_twice() {
 
 #[tokio::test]
 async fn a_silent_backend_costs_one_connect_timeout() {
-    // A listener whose queue is full drops further connects silently.
+    // A listener with a full backlog silently drops further connects.
     let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
     socket.bind(&"127.0.0.1:0".parse::<SocketAddr>().unwrap().into()).unwrap();
     socket.listen(0).unwrap();

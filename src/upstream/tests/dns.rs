@@ -6,12 +6,12 @@ use hickory_proto::serialize::binary::{BinDecodable, BinEncodable};
 
 use super::*;
 
-/// A name server for one name, whose addresses the test changes; without any the name does not
-/// exist. TTL zero.
+/// A name server for one name, with TTL 0 and addresses that the test controls. Without addresses
+/// it returns NXDOMAIN.
 #[derive(Clone, Default)]
 struct Names {
     addresses: Arc<Mutex<Vec<IpAddr>>>,
-    /// Questions for these fail.
+    /// Queries of this type fail.
     failing: Arc<Mutex<Option<RecordType>>>,
 }
 
@@ -94,7 +94,7 @@ async fn a_name_is_resolved_and_its_changes_are_followed() {
     until("the first address is gone", || addresses(&pool) == [two.address]).await;
     assert_eq!(spread(&pool, 4).await, HashMap::from([(two.address, 4)]));
     assert_eq!(verdicts.of(&"web".into(), one.address), None, "its verdict is forgotten");
-    // It drains: the connection lives, and counts when the address comes back.
+    // The removed address drains: its connection stays open and still counts when it returns.
     names.set(&["127.0.0.1", "127.0.0.2"]);
     until("the first address is back", || addresses(&pool).len() == 2).await;
     assert_eq!(of(&pool, one.address).active, 1);
@@ -141,7 +141,7 @@ async fn an_outage_of_one_address_family_changes_nothing_about_its_addresses() {
     names.set(&["127.0.0.1", "::1", "::2"]);
     let kept = ["127.0.0.1", "127.0.0.2", "::1", "::2"];
     until("the other family is followed", || has(&pool, &kept)).await;
-    // Those of the pool before hold as well.
+    // The previous pool's addresses are kept too.
     let reloaded = Pool::start(plan, deps, Some(&pool), 1);
     names.set(&["127.0.0.1", "::1"]);
     until("they outlive a reload", || has(&reloaded, &["127.0.0.1", "127.0.0.2", "::1"])).await;
@@ -180,7 +180,7 @@ async fn an_address_that_is_written_and_named_counts_once() {
     assert_eq!(addresses(&pool), [one.address]);
 }
 
-/// A name server that never answers.
+/// A name server that never responds.
 fn silent() -> (UdpSocket, Resolver) {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     let resolver = Resolver::with_nameserver(socket.local_addr().unwrap());
@@ -211,7 +211,7 @@ async fn a_name_that_fails_after_its_pool_was_closed_does_no_harm() {
     assert_eq!(pool.snapshot().total, 0);
 }
 
-/// As a server does that gets another address at each start, and is known by its name.
+/// For example, a container that gets a new address on every start.
 #[tokio::test]
 async fn a_client_stays_with_a_backend_that_moves_to_another_address_under_its_name() {
     let names = Names::default();

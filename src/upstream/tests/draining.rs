@@ -1,4 +1,4 @@
-//! Backends that take no new connections by an operator's command.
+//! Backends that an operator has drained.
 
 use std::collections::HashSet;
 
@@ -43,7 +43,7 @@ async fn a_drained_backend_is_not_unhealthy_and_a_panic_does_not_use_it() {
     let address = b.address;
     b.stop().await;
     until("the other is down", || state(&pool, address) == BackendState::Down).await;
-    // The panic tries the one that is down, and not the one that is drained.
+    // Panic mode tries the backend that is down, but not the drained one.
     assert!(pool.snapshot().panic);
     assert!(pool.dial(client(), None).await.is_err());
     assert_eq!(of(&pool, a.address).connections, 0);
@@ -52,7 +52,7 @@ async fn a_drained_backend_is_not_unhealthy_and_a_panic_does_not_use_it() {
     assert!(matches!(pool.dial(client(), None).await, Err(DialError::NoBackend)));
 }
 
-/// Of two backends one is drained: the other is all there is, and half of that may not be ejected.
+/// With one of two backends drained, 50% of the remaining one rounds down to no ejection.
 #[tokio::test]
 async fn a_drained_backend_does_not_count_for_the_share_that_may_be_ejected() {
     let live = Server::start().await;

@@ -66,8 +66,8 @@ async fn a_success_between_failures_keeps_a_backend_in() {
     assert_eq!(state(&pool, live.address), BackendState::Ejected);
 }
 
-/// A backend killed under load is ejected by its first refused connects, before its checks notice.
-/// Once restarted it passed its checks again, and yet stayed out for the rest of ten seconds.
+/// A backend killed under load is ejected before its checks notice. After a restart it must not
+/// have to wait for the ejection to expire.
 #[tokio::test]
 async fn a_backend_that_its_checks_saw_go_and_come_back_is_taken_back_at_once() {
     let (a, b) = (Server::start().await, Server::start().await);
@@ -99,8 +99,7 @@ async fn requests_that_fail_in_a_row_eject_and_are_no_failed_connects() {
     }
     assert_eq!(state(&pool, address), BackendState::Up, "successes between count");
     lease.report(Err(&"502"));
-    // A backend that accepts, and answers every request with a fault, gets a new connection for
-    // each: that is no success.
+    // A backend that fails every request gets a new connection each time, which is not a success.
     let soon = time::now() + Duration::from_secs(8);
     pool.connect(&lease, Preamble::default(), soon).await.unwrap();
     lease.report(Err(&"502"));

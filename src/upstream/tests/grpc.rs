@@ -1,4 +1,4 @@
-//! Checks of gRPC servers.
+//! gRPC health checks.
 
 use bytes::Bytes;
 use h2::server::{Connection, SendResponse, handshake};
@@ -7,7 +7,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 
 use super::*;
 
-/// What a server answers: fields of the head, the message, and fields of the trailers.
+/// A server's response: status, headers, message and trailers.
 #[derive(Clone, Copy)]
 struct Reply {
     status: u16,
@@ -29,7 +29,7 @@ fn fields(all: &[(&'static str, &'static str)]) -> HeaderMap {
     all.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect()
 }
 
-/// Answers one call; gives what was asked: its authority, and the message.
+/// Responds to one call, and returns the request's `:authority` and message.
 async fn answer(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     reply: Reply,
@@ -61,7 +61,7 @@ async fn answer(
     Some((authority.unwrap_or_default(), asked))
 }
 
-/// A server that answers every call so, and tells what it was asked.
+/// A server that responds to every call with `reply`, and records the requests.
 async fn server(reply: Reply) -> (SocketAddr, Arc<Mutex<Vec<(String, Vec<u8>)>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();

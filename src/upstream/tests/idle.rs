@@ -7,7 +7,7 @@ use super::*;
 use crate::net::MaybeTlsStream;
 use crate::upstream::idle::{IdleConnections, IdleLimits};
 
-/// A store, and the pool that its connections are for.
+/// A worker's idle connections and their pool.
 struct Worker {
     pool: Arc<Pool>,
     idle: IdleConnections,
@@ -25,7 +25,7 @@ impl Worker {
         (lease, connection.into())
     }
 
-    /// `count` connections that are used at once, and then rest.
+    /// Opens `count` concurrent connections and then makes them idle.
     async fn rest(&mut self, count: usize) -> Vec<SocketAddr> {
         let mut used = Vec::new();
         for _ in 0..count {
@@ -175,7 +175,7 @@ async fn a_connection_that_names_its_client_is_nobody_elses() {
     assert_eq!(worker.idle.len(), 0);
 }
 
-/// Two workers and a backend with two processes: connections that rest at one worker must not keep
+/// Two workers share a backend with two processes. Idle connections of one worker must not leave
 /// the other's requests waiting in the backend's backlog.
 #[tokio::test]
 async fn idle_connections_of_any_thread_make_room_under_a_cap() {

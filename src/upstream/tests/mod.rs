@@ -76,7 +76,7 @@ impl Server {
     }
 }
 
-/// Addresses where nothing listens: their sockets are bound and never listen, so that no other
+/// An address that refuses connections. The socket is bound but never listens, so that no other
 /// test gets the port.
 struct Dead(tokio::net::TcpSocket, SocketAddr);
 
@@ -105,7 +105,7 @@ fn plan(addresses: &[SocketAddr]) -> PoolPlan {
     }
 }
 
-/// TCP checks, quick ones.
+/// Round robin with fast TCP checks.
 fn checked(addresses: &[SocketAddr]) -> PoolPlan {
     PoolPlan { check: quick(CheckKind::Tcp), ..plan(addresses) }
 }
@@ -138,7 +138,7 @@ fn start(plan: PoolPlan) -> Arc<Pool> {
     Pool::start(plan, deps(), None, 1)
 }
 
-/// Where `count` dials went, each connection closed at once.
+/// Dials `count` times, closing each connection immediately, and counts the dials per backend.
 async fn spread(pool: &Arc<Pool>, count: usize) -> HashMap<SocketAddr, usize> {
     let mut went = HashMap::new();
     for _ in 0..count {

@@ -1,4 +1,4 @@
-//! Checks that speak, against servers that play a part.
+//! Protocol-aware health checks against scripted servers.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
@@ -6,11 +6,11 @@ use tokio::sync::mpsc;
 use super::*;
 use crate::health::Password;
 
-/// One step of a server: what it waits for, and what it then says.
+/// One step of a server's script: the bytes to wait for, and the reply.
 type Line = (&'static [u8], &'static [u8]);
 
-/// Plays `lines` on each connection and reads to the end; tells how each ended: whether in order, and
-/// what was read last.
+/// Runs the script on each connection and reads to the end. Reports whether each connection closed
+/// gracefully, and its last bytes.
 async fn server(lines: &'static [Line]) -> (SocketAddr, mpsc::UnboundedReceiver<(bool, Vec<u8>)>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -65,7 +65,7 @@ async fn an_answer_is_compared_with_what_is_expected() {
     let kind = || CheckKind::Exchange { send: b"role\r\n".into(), expect: b"master".into() };
     let (status, ..) = checked_by(kind(), &[(b"\r\n", b"I am the master.")]).await;
     assert_eq!((status.state, &*status.last_check), (BackendState::Up, "response matches"));
-    // One that never comes to the point, and one that says nothing.
+    // One connection sends endless unrelated data, and the others send nothing.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
@@ -81,8 +81,8 @@ async fn an_answer_is_compared_with_what_is_expected() {
     until("it closed", || said() == "connection closed without a response").await;
 }
 
-/// A database with all connections taken serves those: taking it for down would cut off the leader for
-/// everybody, and end its sessions where `on_down` says so.
+/// A database at its connection limit still serves existing clients. Marking it down would make the
+/// leader unreachable, and `on_down` could close its sessions.
 #[tokio::test]
 async fn a_full_server_is_neither_up_nor_down() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -1,4 +1,4 @@
-//! Places for the connections in the queue, whatever made them free.
+//! Queued connections are served whenever a slot becomes available, for any reason.
 
 use std::collections::HashSet;
 
@@ -9,7 +9,7 @@ use crate::traffic::{CapKey, PermitControl as _};
 
 const LONG: Duration = Duration::from_secs(60);
 
-/// One connection at once to each of `addresses`, and a queue.
+/// One connection per backend, and a queue.
 fn one_each(addresses: &[SocketAddr]) -> PoolPlan {
     PoolPlan {
         connection_limit: NonZeroU32::new(1),
@@ -18,7 +18,7 @@ fn one_each(addresses: &[SocketAddr]) -> PoolPlan {
     }
 }
 
-/// A rule's pools, one after the other.
+/// A rule's current pool, which reloads replace.
 struct Rule(Mutex<Arc<Pool>>);
 
 impl Rule {
@@ -30,15 +30,14 @@ impl Rule {
         Arc::clone(&self.0.lock())
     }
 
-    /// As a reload does it.
+    /// Replaces the pool as a reload does.
     fn reload(&self, plan: PoolPlan) {
         let old = self.pool();
         *self.0.lock() = Pool::start(plan, deps(), Some(&old), 1);
         old.close();
     }
 
-    /// Dials for a connection that goes over to the pool that replaces its own, and whose client
-    /// does not leave.
+    /// Dials for a client that stays connected and follows pool replacements.
     async fn dial(&self, stream: &TcpStream) -> Result<Dialed, WaitingDialError> {
         let mut entry = None;
         loop {
@@ -51,7 +50,7 @@ impl Rule {
         }
     }
 
-    /// A dial that waits, behind those in the queue already.
+    /// Starts a dial that joins the end of the queue.
     async fn waits(self: &Arc<Self>, server: &Server) -> JoinHandle<Dialed> {
         let before = self.pool().snapshot().queued;
         let stream = TcpStream::connect(server.address).await.unwrap();
@@ -120,7 +119,7 @@ async fn the_queue_is_served_by_changes_of_its_own_pool() {
     assert_eq!(served(waits).await, ejected.0, "an ejection that ended");
 }
 
-/// A dial that waits alone in its queue.
+/// Starts a dial that is alone in the queue.
 async fn dial(pool: &Arc<Pool>) -> JoinHandle<Dialed> {
     let dials = Arc::clone(pool);
     let waits = tokio::spawn(async move { dials.dial(client(), None).await.unwrap() });
@@ -128,7 +127,7 @@ async fn dial(pool: &Arc<Pool>) -> JoinHandle<Dialed> {
     waits
 }
 
-/// The rule of that name is another one now, which connections of the old one know nothing of.
+/// Includes a new rule with the same name, whose queue the old rule's connections do not notify.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_permit_that_comes_back_serves_the_queue() {
     let a = Server::start().await;
@@ -168,7 +167,7 @@ async fn connections_that_go_over_to_another_pool_keep_their_order() {
         held.push(tokio::time::timeout(LONG, first).await.unwrap().unwrap());
         assert!(waiting.iter().all(|waits| !waits.is_finished()), "one passed another");
     }
-    // And a place that comes free is the next one's.
+    // A released slot goes to the next waiter.
     held.pop();
     waiting.pop_front().unwrap().await.unwrap();
 }

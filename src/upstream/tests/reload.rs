@@ -23,7 +23,7 @@ async fn what_is_known_of_a_backend_goes_over_to_the_next_pool() {
     let kept = old.dial(client(), None).await.unwrap();
 
     let new = Pool::start(rarely(&[live.address, dead.1]), deps, Some(&old), 2);
-    // At once, before any check of its own has run: nothing was awaited.
+    // The state is available before the new pool has run any check.
     assert_eq!(state(&new, dead.1), BackendState::Down);
     assert_eq!(state(&new, live.address), BackendState::Up);
     assert_eq!(of(&new, live.address).active, 1);
@@ -53,7 +53,7 @@ async fn a_removed_backend_is_forgotten_once_the_old_pool_is_closed() {
     old.close();
     until("it is forgotten", || verdicts.of(&"web".into(), a.address).is_none()).await;
     assert!(verdicts.of(&"web".into(), b.address).is_some());
-    // A connection that still has the old pool may dial by it.
+    // A connection that still holds the old pool can dial through it.
     old.dial(client(), None).await.unwrap();
     new.dial(client(), None).await.unwrap();
 }
@@ -82,7 +82,7 @@ async fn a_closed_pool_checks_no_more() {
     let seen = || a.accepted.lock().len();
     until("it checks", || seen() >= 3).await;
     pool.close();
-    // A check under way may still arrive; after that there is silence for many intervals.
+    // A check in flight may still arrive. After that, none may arrive for many intervals.
     tokio::time::sleep(Duration::from_millis(60)).await;
     let before = seen();
     tokio::time::sleep(Duration::from_millis(300)).await;

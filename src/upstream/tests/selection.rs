@@ -62,7 +62,7 @@ async fn who_holds_a_place_elsewhere_is_refused_at_once_where_others_wait() {
         let choice = Choice { tried: &tried, waits: false, ..Choice::of(client()) };
         let refused = pool.select(choice, Waiting::default()).unwrap().next().await.unwrap_err();
         assert!(matches!(refused, WaitingDialError::Failed(DialError::Full)), "{refused:?}");
-        // Nor does it wait for backends that it may not have.
+        // It also does not wait for backends that it may not use.
         let choice = Choice { tried: &[address], ..Choice::of(client()) };
         let none = pool.select(choice, Waiting::default()).unwrap().next().await.unwrap_err();
         assert!(matches!(none, WaitingDialError::Failed(DialError::NoBackend)), "{none:?}");

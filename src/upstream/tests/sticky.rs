@@ -1,4 +1,4 @@
-//! Clients keep their backends, whatever becomes of the others.
+//! Sticky sessions.
 
 use std::collections::HashSet;
 
@@ -8,14 +8,14 @@ use proptest::prelude::*;
 use super::*;
 use crate::net::{ClientWatch, Received};
 
-/// A place for a client that keeps `kept`, without a connection.
+/// Takes a slot for a client with the sticky backend `kept`, without connecting.
 async fn place(pool: &Pool, kept: Option<&KeptBackend>) -> Result<Lease, WaitingDialError> {
     let choice = Choice { kept, ..Choice::of(client()) };
     pool.select(choice, Waiting::default())?.next().await
 }
 
 async fn stays(pool: &Pool, kept: &KeptBackend) -> bool {
-    // More than there are backends, so that no turn is that of its own.
+    // More requests than backends, so that round robin cannot pass by chance.
     for _ in 0..4 {
         if !place(pool, Some(kept)).await.unwrap().is_at(kept) {
             return false;
@@ -58,8 +58,8 @@ async fn a_backend_that_drains_or_has_no_weight_keeps_its_clients_unless_they_ar
     assert_eq!(place(&pool, None).await.unwrap().address().0, b);
 }
 
-/// Else clients that ask as many times as there are backends, as for a page with its pictures, would
-/// all get the same one.
+/// Otherwise, clients that each send as many requests as there are backends, such as a page and its
+/// images, would all get the same backend.
 #[tokio::test]
 async fn round_robin_is_exact_among_new_clients_whatever_the_others_ask() {
     let all = [dead(), dead(), dead()].map(|dead| dead.1);
@@ -93,7 +93,7 @@ async fn a_client_leaves_a_backend_that_is_down_or_was_tried_or_is_not_allowed()
     pool.first_checks().await;
     let kept = kept_at(&pool, a.address).await;
     let own = Choice { kept: Some(&kept), ..Choice::of(client()) };
-    // As is done first, for a connection that rests there.
+    // The fast path, which looks for an idle connection.
     assert!(pool.select(own, Waiting::default()).unwrap().try_next().unwrap().is_at(&kept));
     let tried = Choice { tried: &[a.address], ..own };
     let other = |_: &Endpoint, address| address != a.address;
@@ -102,7 +102,7 @@ async fn a_client_leaves_a_backend_that_is_down_or_was_tried_or_is_not_allowed()
         let mut selection = pool.select(choice, Waiting::default()).unwrap();
         assert_eq!(selection.next().await.unwrap().address().0, b.address);
     }
-    // A connect that fails goes on to the next one.
+    // After a failed connect, the selection moves to the next backend.
     let mut selection = pool.select(Choice { tried: &[], ..tried }, Waiting::default()).unwrap();
     let first = selection.next().await.unwrap();
     assert!(first.is_at(&kept));
@@ -219,7 +219,7 @@ async fn who_waits_for_its_backend_gets_it_from_the_pool_that_a_reload_brings() 
     assert!(waits.await.unwrap());
 }
 
-/// A backend in a list: its port, its weight, and whether it drains.
+/// A backend's port, weight and drain state.
 type Listed = (u16, u32, bool);
 
 fn list() -> impl Strategy<Value = Vec<Listed>> {
@@ -235,7 +235,7 @@ fn at(port: u16) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, 1], port))
 }
 
-/// The pool of one node that has `list`, after the one that it had `before`.
+/// One node's pool for `list`, replacing its previous pool `before`.
 fn node(list: &[Listed], before: Option<&Pool>, seed: u64) -> Arc<Pool> {
     let addresses: Vec<_> = list.iter().map(|(port, ..)| at(*port)).collect();
     let mut plan = plan(&addresses);
@@ -251,7 +251,7 @@ fn node(list: &[Listed], before: Option<&Pool>, seed: u64) -> Arc<Pool> {
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(64) })]
 
-    /// Three nodes, each with the list in another order; clients come to any of them.
+    /// Three nodes list the backends in different orders, and clients visit any node.
     #[test]
     fn a_change_of_the_list_moves_exactly_the_clients_of_what_left_it(
         lists in vec(list(), 2..5),

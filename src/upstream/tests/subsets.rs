@@ -7,7 +7,7 @@ use super::*;
 
 const LONG: Duration = Duration::from_secs(8);
 
-/// Dials among `allowed` alone.
+/// Dials among the `allowed` backends.
 async fn among(pool: &Arc<Pool>, allowed: &[SocketAddr]) -> Result<Dialed, DialError> {
     pool.dial(client(), Some(&|_, address| allowed.contains(&address))).await
 }
@@ -22,7 +22,7 @@ fn went(dialed: &Result<Dialed, DialError>) -> SocketAddr {
     dialed.as_ref().unwrap().lease.address().0
 }
 
-/// One place at each backend, and a queue of `size`.
+/// One slot per backend, and a queue of `size`.
 fn one_each(addresses: &[SocketAddr], size: u32) -> PoolPlan {
     PoolPlan {
         connection_limit: NonZeroU32::new(1),
@@ -39,7 +39,7 @@ async fn round_robin_is_exact_among_the_allowed_and_among_all() {
     plan.backends[0].weight = 3;
     plan.backends[2].weight = 2;
     let pool = start(plan);
-    // Two subsets and all backends, in turn: each has a count of its own.
+    // Two subsets and the full set take turns, and each has its own counter.
     let mut all: [Vec<SocketAddr>; 3] = Default::default();
     for _ in 0..60 {
         all[0].push(went(&among(&pool, &[a, b]).await));
@@ -108,7 +108,7 @@ async fn a_client_that_may_use_no_backend_is_refused_as_not_allowed() {
     let pool = start(plan);
     let refused = among(&pool, &[]).await.unwrap_err();
     assert_eq!((refused.label(), refused.attempts()), ("not_allowed", 0));
-    // The one that is allowed has no address: that is no lack of authorization.
+    // The only allowed backend is unresolved, which is not an authorization failure.
     let lost = |name: &Endpoint, _: SocketAddr| name.literal().is_none();
     let error = pool.dial(client(), Some(&lost)).await.unwrap_err();
     assert!(matches!(error, DialError::NoBackend), "{error}");
@@ -123,7 +123,7 @@ async fn backups_and_panic_are_decided_among_the_allowed() {
     let pool = start(plan);
     pool.first_checks().await;
     until("one is down", || state(&pool, down.1) == BackendState::Down).await;
-    // The healthy primary is not allowed: the backup stands in, and without one it is a panic.
+    // The healthy primary is not allowed, so the backup is used. Without it, panic mode applies.
     for _ in 0..4 {
         let dialed = among(&pool, &[down.1, spare.address]).await;
         assert_eq!((went(&dialed), dialed.unwrap().attempts), (spare.address, 1));

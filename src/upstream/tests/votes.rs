@@ -58,7 +58,7 @@ async fn own_down_is_final() {
 
 #[tokio::test]
 async fn before_the_first_result_the_peers_majority_decides() {
-    // Connects, and never answers: the check stays without a result.
+    // The backends accept but never respond, so the checks have no result.
     let (a, b) = (Server::start().await, Server::start().await);
     let kind = CheckKind::Http {
         path: "/".into(),

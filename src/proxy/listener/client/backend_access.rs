@@ -1,5 +1,5 @@
-//! The backends that a client may use, by the route of its TLS hello and by its identity; and the
-//! PROXY header by which they learn of it.
+//! Determines which backends a client may use, from its TLS route and identity, and builds the
+//! PROXY header that describes the client to them.
 
 use std::net::SocketAddr;
 
@@ -15,7 +15,7 @@ use crate::traffic::{Destination, Permission};
 
 use super::Authenticated;
 
-/// What `log.level` knows the events of this file by.
+/// The log target, which `log.level` filters can name.
 const LOG: &str = "tidegate::proxy::life";
 
 impl Authenticated {
@@ -27,15 +27,15 @@ impl Authenticated {
         self.client_tls.as_ref()?.identity.as_ref()
     }
 
-    /// The route of the server name that the client asked for and the protocols that it speaks;
-    /// `None`: to the rule's own backends.
+    /// The route that matches the client's SNI name and ALPN protocols. `None` selects the rule's
+    /// default backends.
     pub(in crate::proxy) fn route<'a>(&self, record: &'a SessionRecord) -> Option<&'a TlsRoute> {
         let offered = self.client_tls.as_ref().map_or(&[][..], |client_tls| &client_tls.alpn);
         route::route(&record.rule.tls.as_ref()?.routes, self.server_name(), offered)
     }
 
-    /// Whether `route`, as [`Authenticated::route`] gives it, leads to the backend that is
-    /// configured as `name`, and the client's identity may use it.
+    /// Whether `route` leads to the backend configured as `name`, and the client's identity is
+    /// authorized to use it.
     pub(in crate::proxy) fn may_use(
         &self,
         record: &SessionRecord,
@@ -51,7 +51,8 @@ impl Authenticated {
         authorization.judge(self.identity(), destination).permission == Permission::Allow
     }
 
-    /// The PROXY header for a backend. `spoken`: the protocol there, if it is not the client's.
+    /// The PROXY header for a backend. `spoken` overrides the protocol negotiated with the
+    /// client.
     pub(in crate::proxy) fn proxy_header(
         &self,
         version: HeaderVersion,
@@ -63,7 +64,7 @@ impl Authenticated {
         let client_tls = self.client_tls.as_deref();
         let identity = self.identity();
         let session = client_tls.and_then(|client_tls| client_tls.session.as_ref());
-        // What was agreed on; where TLS passes through that is for the backend to say.
+        // With passthrough there is no session, because the backend negotiates the protocol.
         let agreed = session.and_then(|session| session.agreed().alpn_protocol());
         let alpn = spoken.or(agreed);
         let cipher = session.and_then(|session| session.cipher());
@@ -79,8 +80,8 @@ impl Authenticated {
         write_header(version, &ProxyInfo { source, destination, server_name, alpn, tls })
     }
 
-    /// The refusal of a client that may use no backend: its server name leads to none, or its
-    /// identity may use none of those.
+    /// Rejects a client that may use no backend, because either no route matches or its identity is
+    /// not authorized.
     pub(in crate::proxy) fn refuse_without_backend(self, record: &mut SessionRecord) -> Refusal {
         let route = self.route(record);
         let routed = |name: &Endpoint| leads_to(route, &record.rule.plan, name);
@@ -97,8 +98,8 @@ impl Authenticated {
         }
         if let Some(authorization) = &record.rule.authorization {
             let route = name_of(route);
-            // A rule that denies says more than the default, which may have kept the client from
-            // the others.
+            // Prefer to log an explicit deny entry over the default, which may have denied the
+            // others.
             let by = members.iter().find_map(|(name, address)| {
                 let destination = Destination { name, address: *address, route };
                 authorization.judge(self.identity(), destination).rule.filter(|_| routed(name))
@@ -121,12 +122,12 @@ impl Authenticated {
     }
 }
 
-/// The name by which authorization knows a route.
+/// The name by which authorization entries refer to a route.
 fn name_of(route: Option<&TlsRoute>) -> Option<&str> {
     route?.server_name.as_deref()
 }
 
-/// Whether `route`, or none, leads to the backend that is configured as `name`.
+/// Whether `route`, or the default if there is none, leads to the backend configured as `name`.
 fn leads_to(route: Option<&TlsRoute>, plan: &RulePlan, name: &Endpoint) -> bool {
     match route {
         Some(route) => route.backends.contains(name),
