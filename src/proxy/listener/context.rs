@@ -1,0 +1,196 @@
+//! The handshake slots of one listener on one worker, and the eviction of silent clients.
+//!
+//! A client that connects and sends nothing holds a slot until its timeout. A few thousand of them
+//! would block all other clients, so the oldest are evicted, as a kernel drops half-open
+//! connections from its backlog. A client is never evicted once it has sent its header or
+//! ClientHello, nor within [`GRACE`] of connecting. A burst of legitimate clients therefore waits
+//! instead of evicting itself.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tokio::sync::{Notify, oneshot};
+
+use crate::base::{ListenAddr, time};
+use crate::proxy::worker_context::WorkerContext;
+
+/// Enough time for most clients on slow networks to send their first bytes.
+const GRACE: Duration = Duration::from_millis(500);
+/// Maximum number of clients evicted in one pass.
+const BATCH: usize = 32;
+/// How many stale entries the silent list may gain, beyond twice the slots in use, before a
+/// cleanup.
+const CLEARED: usize = 64;
+
+/// An open listener of one worker.
+#[derive(Debug)]
+pub(in crate::proxy) struct ListenerContext {
+    pub(in crate::proxy) worker: Arc<WorkerContext>,
+    pub(in crate::proxy) address: ListenAddr,
+    pub(in crate::proxy) opened: Instant,
+    handshakes: AtomicU32,
+    waiting: AtomicBool,
+    slot_freed: Notify,
+    /// Clients that have not sent their PROXY header or ClientHello, oldest first.
+    silent: Mutex<VecDeque<SilentClient>>,
+}
+
+#[derive(Debug)]
+struct SilentClient {
+    since: Instant,
+    /// Closed once the client has sent its header or ClientHello.
+    evict: oneshot::Sender<()>,
+}
+
+/// The slot of a connection that is not yet relayed, released on drop.
+pub(in crate::proxy) struct HandshakeSlot(Arc<ListenerContext>);
+
+/// Notifies a silent client's task of its eviction. Drop it once the client has sent its header or
+/// ClientHello.
+pub(in crate::proxy) struct EvictionNotice(Option<oneshot::Receiver<()>>);
+
+impl ListenerContext {
+    pub(in crate::proxy) fn new(worker: Arc<WorkerContext>, address: ListenAddr) -> Self {
+        ListenerContext {
+            worker,
+            address,
+            opened: time::now(),
+            handshakes: AtomicU32::new(0),
+            waiting: AtomicBool::new(false),
+            slot_freed: Notify::new(),
+            silent: Mutex::default(),
+        }
+    }
+
+    /// Whether fewer than `most` handshakes are in progress.
+    pub(in crate::proxy) fn has_room(&self, most: u32) -> bool {
+        self.handshakes.load(Ordering::Relaxed) < most.max(1)
+    }
+
+    pub(in crate::proxy) fn take_slot(self: &Arc<Self>) -> HandshakeSlot {
+        self.handshakes.fetch_add(1, Ordering::Relaxed);
+        HandshakeSlot(Arc::clone(self))
+    }
+
+    /// Waits until a slot is released.
+    pub(in crate::proxy) async fn slot_freed(&self) {
+        self.waiting.store(true, Ordering::Relaxed);
+        self.slot_freed.notified().await;
+    }
+
+    /// Evicts a batch of silent clients and returns when to try again. With no silent clients that
+    /// is [`GRACE`], because some slot holders may not have been registered yet.
+    pub(in crate::proxy) fn evict_silent(&self, now: Instant) -> Duration {
+        let mut silent = self.silent.lock();
+        let mut evicted = 0;
+        while let Some(oldest) = silent.front() {
+            let age = now.saturating_duration_since(oldest.since);
+            if oldest.evict.is_closed() {
+                silent.pop_front();
+            } else if age < GRACE || evicted == BATCH {
+                return GRACE.saturating_sub(age);
+            } else if let Some(oldest) = silent.pop_front() {
+                // The client may have just sent data, in which case the next one is evicted.
+                evicted += usize::from(oldest.evict.send(()).is_ok());
+            }
+        }
+        GRACE
+    }
+}
+
+impl HandshakeSlot {
+    /// Tracks the slot's client as silent from `now` until the notice is dropped.
+    fn track_silence(&self, now: Instant) -> EvictionNotice {
+        let mut silent = self.0.silent.lock();
+        if silent.len() >= CLEARED + 2 * self.0.handshakes.load(Ordering::Relaxed) as usize {
+            silent.retain(|one| !one.evict.is_closed());
+        }
+        let (evict, evicted) = oneshot::channel();
+        silent.push_back(SilentClient { since: now, evict });
+        EvictionNotice(Some(evicted))
+    }
+}
+
+impl Drop for HandshakeSlot {
+    fn drop(&mut self) {
+        // The listener and its slots belong to one thread, so these accesses cannot race.
+        self.0.handshakes.fetch_sub(1, Ordering::Relaxed);
+        if self.0.waiting.load(Ordering::Relaxed) {
+            self.0.waiting.store(false, Ordering::Relaxed);
+            self.0.slot_freed.notify_one();
+        }
+    }
+}
+
+impl EvictionNotice {
+    /// The notice for the holder of `handshake`. A client without a slot is never evicted.
+    pub(in crate::proxy) fn of(handshake: Option<&HandshakeSlot>) -> EvictionNotice {
+        handshake.map_or(EvictionNotice(None), |handshake| handshake.track_silence(time::now()))
+    }
+
+    /// Waits until the client is evicted. Cancel safe.
+    pub(in crate::proxy) async fn received(&mut self) {
+        if let Some(evicted) = &mut self.0 {
+            if evicted.await.is_ok() {
+                return;
+            }
+            // The listener is closed, so no other client needs the slot.
+            self.0 = None;
+        }
+        std::future::pending().await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::publish_and_view;
+    use crate::proxy::rule::Snapshot;
+
+    fn listener() -> Arc<ListenerContext> {
+        let worker = WorkerContext::new(0, publish_and_view(Snapshot::default()).1);
+        let address = ListenAddr("127.0.0.1:1".parse().unwrap());
+        Arc::new(ListenerContext::new(Arc::new(worker), address))
+    }
+
+    fn is_evicted(notice: &mut EvictionNotice) -> bool {
+        notice.0.as_mut().is_some_and(|evicted| evicted.try_recv().is_ok())
+    }
+
+    #[test]
+    fn the_oldest_silent_clients_are_evicted_and_none_that_spoke_or_has_just_come() {
+        let listener = listener();
+        let now = time::now();
+        assert_eq!(listener.evict_silent(now), GRACE, "no client is silent");
+        let slots: Vec<_> = (0..4).map(|_| listener.take_slot()).collect();
+        let at = |ms| now + Duration::from_millis(ms);
+        let mut spoke = slots[0].track_silence(at(0));
+        let mut oldest = slots[1].track_silence(at(100));
+        let mut next = slots[2].track_silence(at(300));
+        assert_eq!(
+            listener.evict_silent(at(400)),
+            Duration::from_millis(100),
+            "the first may still send"
+        );
+        assert!(!is_evicted(&mut spoke));
+        drop(spoke);
+        assert_eq!(listener.evict_silent(at(600)), Duration::from_millis(200));
+        assert!(is_evicted(&mut oldest) && !is_evicted(&mut next));
+        assert_eq!(listener.evict_silent(at(800)), GRACE);
+        assert!(is_evicted(&mut next));
+    }
+
+    #[test]
+    fn clients_that_have_spoken_take_no_memory_for_long() {
+        let listener = listener();
+        let now = time::now();
+        let one = listener.take_slot();
+        for _ in 0..1_000 {
+            drop(one.track_silence(now));
+            assert!(listener.silent.lock().len() <= CLEARED + 3);
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! Connects a TCP session to backend health: reports whether the backend sends data, and detects
+//! when its sessions are cut.
+
+use std::time::{Duration, Instant};
+
+use crate::base::time;
+use crate::net::{ByteCounter, MaybeTlsStream, RelayEnd};
+use crate::upstream::{CutReason, Lease};
+
+use crate::proxy::live_connection::Activity;
+use crate::proxy::session_record::SessionRecord;
+
+/// A session that the backend closes within this time without sending data counts as a failure.
+const AT_ONCE: Duration = Duration::from_secs(1);
+
+/// A session and its backend slot.
+pub(super) struct SessionWatch<'a> {
+    pub(super) record: &'a SessionRecord,
+    pub(super) lease: Lease,
+}
+
+impl SessionWatch<'_> {
+    /// Why it was cut, if it was.
+    pub(super) fn cut_reason(&self) -> Option<CutReason> {
+        self.lease.cut_reason(|| self.record.dialed_at())
+    }
+
+    /// Reports the session to the pool if the backend closed it without sending data. Health checks
+    /// from a proxy in front are exempt, because they may legitimately get no data.
+    pub(super) fn report(&self, end: &RelayEnd, client: &MaybeTlsStream) {
+        let record = self.record;
+        let silent = !record.local && record.bytes().1 == 0;
+        if silent && ended_silently(end, client, record.relayed()) {
+            self.lease.report_silent_end(record.client.ip());
+        }
+    }
+}
+
+impl ByteCounter for SessionWatch<'_> {
+    fn moved(&self, up: u64, down: u64) {
+        self.record.moved(up, down);
+        if down > 0 {
+            self.lease.report_answer(self.record.bytes().1 == down);
+        }
+    }
+
+    fn is_over(&self) -> bool {
+        self.cut_reason().is_some()
+    }
+
+    fn wants_progress(&self) -> bool {
+        self.record.is_asked()
+    }
+
+    fn progress(&self, last_moved: Instant) {
+        let idle = || time::now().saturating_duration_since(last_moved);
+        self.record.tell(Activity::Relaying, |told| told.idle = Some(idle()));
+    }
+}
+
+/// Whether the backend closed a session immediately and before `client` did, as a backend does when
+/// it cannot serve anyone. The caller checks that no data was received.
+pub(in crate::proxy) fn ended_silently(
+    end: &RelayEnd,
+    client: &MaybeTlsStream,
+    lasted: Duration,
+) -> bool {
+    lasted < AT_ONCE && end.is_by_backend(client)
+}
