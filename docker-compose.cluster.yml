@@ -1,21 +1,21 @@
-# Three tidegate nodes and three small backends on a private network.
+# Three tidegate nodes and three test backends on a private network.
 #
 #   docker-compose up -d                                         (or: docker compose …; .env names this file)
 #
 #   curl http://127.0.0.1:8081/                                  node1; 8082 and 8083 are node2 and node3
-#   curl http://127.0.0.1:8091/apiA/users                        HTTP by path: /apiA and /apiB; 8092 and 8093 are node2 and node3
-#   http://127.0.0.1:9901/                                       the dashboard of node1; 9902 and 9903 are node2 and node3. The token is `try-it`. It only
-#                                                                reads, for published ports do not end on loopback: with `admin.tls` in cluster-configs/ it acts as well
-#                                                                (NODE1_PORT=…, NODE1_HTTP_PORT=…, NODE1_ADMIN_PORT=… and so on, when these are taken)
+#   curl http://127.0.0.1:8091/apiA/users                        HTTP routing by path: /apiA and /apiB; 8092 and 8093 are node2 and node3
+#   http://127.0.0.1:9901/                                       the dashboard of node1; 9902 and 9903 are node2 and node3. The token is `try-it`.
 #   docker-compose exec node1 /tidegate members
-#   deploy/kill-a-node                                           load, one node killed, what clients saw
+#   deploy/kill-a-node                                           kill a node under load and report the effect on clients
 #
-# The nodes find each other by service name; there is no first one. Their configurations are in
-# cluster-configs/ and are loaded again when you change them.
+# The nodes discover each other by service name and can start in any order. Their configurations are in cluster-configs/
+# and are reloaded when they change. The dashboard is read-only unless you set `admin.tls` there, because published
+# ports do not reach the container over loopback. If a port is in use, set NODE1_PORT, NODE1_HTTP_PORT, NODE1_ADMIN_PORT
+# and so on.
 
 version: "3.8"
 
-# Built once, by the first service, and found by the others.
+# The first service builds the image, and the others reuse it.
 x-image: &image
   image: tidegate:local
   pull_policy: never
@@ -23,12 +23,12 @@ x-image: &image
 
 x-node: &node
   <<: *image
-  # The directory and not one file: an editor replaces files, and a mounted file would stay the old one.
+  # Mount the directory: editors replace files, and a mount of a single file would keep the old version.
   volumes: ["./cluster-configs:/etc/tidegate:ro"]
   # For `exec node1 /tidegate …`.
   environment: { TIDEGATE_TOKEN_FILE: /etc/tidegate/admin.token }
   networks: [private]
-  # More than drain_delay and shutdown_timeout together, or draining is cut short.
+  # Must exceed drain_delay plus shutdown_timeout, or the graceful shutdown is cut short.
   stop_grace_period: 40s
   ulimits:
     nofile: { soft: 16384, hard: 16384 }
@@ -36,7 +36,7 @@ x-node: &node
 x-backend: &backend
   <<: *image
   networks: [private]
-  # The image's check asks a node's admin listener; a backend has none.
+  # The image's health check queries the admin listener, which backends do not have.
   healthcheck: { disable: true }
   stop_grace_period: 1s
 

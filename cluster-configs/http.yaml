@@ -1,4 +1,4 @@
-# HTTP with routes by path, over TLS. Certificates, and backends that show the requests they get:
+# Path-based HTTP routing with TLS termination. To try it with test certificates and backends:
 #
 #     tidegate certs --dir certs
 #     tidegate backend-server --http --listen 127.0.0.1:8081 --name a1
@@ -19,7 +19,7 @@ rules:
     listen: "127.0.0.1:8443"
     protocol: http
     tls: { cert: ../certs/server.crt, key: ../certs/server.key }
-    # Per client address; in a cluster over all nodes together.
+    # Per client address. In a cluster, the limit applies across all nodes.
     rate_limit: { type: fixed_window, limit: 100, window: "1m" }
     routes:
       - name: a
@@ -27,10 +27,10 @@ rules:
         backends: ["127.0.0.1:8081", "127.0.0.1:8082"]
       - name: b
         match: { path_prefix: /apiB }
-        strip_prefix: /apiB                       # the backend is asked for /users, not for /apiB/users
+        strip_prefix: /apiB                       # the backend receives /users instead of /apiB/users
         backends: ["127.0.0.1:8083"]
 
-  # Everything that comes without TLS is sent on.
+  # Redirects plain HTTP to HTTPS.
   - name: to-https
     listen: "127.0.0.1:8080"
     protocol: http

@@ -1,7 +1,7 @@
-# Node 3 of docker-compose.cluster.yml. The three files differ in `node_name` alone, so the nodes
-# show the same configuration digest.
+# Node 3 of docker-compose.cluster.yml. The three files differ only in `node_name`, so the nodes
+# have the same configuration digest.
 
-# The dashboard and the API. On any address but loopback it demands a token; the one in this file is known to all.
+# The dashboard and API require a token unless they listen on loopback. This sample token is public.
 admin: { listen: "0.0.0.0:9900", token_file: admin.token }
 
 rules:
@@ -9,11 +9,10 @@ rules:
     listen: "0.0.0.0:8080"
     backends: ["backend1:8081", "backend2:8081", "backend3:8081"]
     health_check: { type: http, path: /healthz, interval: 1s, timeout: 500ms, rise: 2, fall: 2 }
-    # Per client address and over all three nodes together, whichever of them the client asks. Well
-    # above what one curl or a small load test needs: lower it to see it refuse.
+    # Per client address, across all three nodes. The limit is well above a small load test; lower it to see rejections.
     rate_limit: { connections_per_second: 300, burst: 600 }
 
-  # HTTP: the path says which backends a request goes to.
+  # Routes HTTP requests by path.
   - name: site
     listen: "0.0.0.0:8088"
     protocol: http
@@ -31,6 +30,6 @@ rules:
 cluster:
   enabled: true
   bind_addr: "0.0.0.0:9090"
-  # All three by service name: a node that finds itself among its seeds skips it.
+  # Lists all three nodes by service name. A node skips its own entry.
   peers: ["node1:9090", "node2:9090", "node3:9090"]
   node_name: node3

@@ -1,5 +1,5 @@
-# One node alone, in front of three backends: what deploy/docker-compose.single.yml mounts as
-# lb.yaml. Change it while the node runs: it is loaded again within a second.
+# A standalone node in front of three backends, used by deploy/docker-compose.single.yml. The node reloads this file
+# automatically when it changes.
 
 admin: { listen: "127.0.0.1:9900" }
 

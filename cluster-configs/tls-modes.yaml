@@ -1,4 +1,4 @@
-# Every mode of TLS, each on a port of its own. Certificates, and backends that answer lines:
+# Every TLS mode, each on its own port. To try it with test certificates and backends:
 #
 #     tidegate certs --dir certs --wrong-ca
 #     tidegate certs --dir certs/other --server-name other.example.org --clients 0
@@ -12,16 +12,16 @@
 # docs/tls.md walks through it.
 
 admin: { listen: "127.0.0.1:9900" }
-trusted_proxies: ["127.0.0.0/8"]                  # whose PROXY headers are believed
+trusted_proxies: ["127.0.0.0/8"]                  # peers that may send PROXY headers
 
 rules:
-  # TLS ends here.
+  # TLS termination.
   - name: terminate
     listen: "127.0.0.1:8443"
     backends: ["127.0.0.1:8000", "127.0.0.1:8001"]
     tls: { cert: ../certs/server.crt, key: ../certs/server.key }
 
-  # Several certificates, by the name that is asked for.
+  # Several certificates, selected by server name (SNI).
   - name: by-name
     listen: "127.0.0.1:8444"
     backends: ["127.0.0.1:8000", "127.0.0.1:8001"]
@@ -31,21 +31,21 @@ rules:
       certificates:
         - { server_name: other.example.org, cert: ../certs/other/server.crt, key: ../certs/other/server.key }
 
-  # TLS ends here and begins anew: the backend's certificate comes from an authority.
+  # Re-encryption: the backend's certificate is verified against a CA.
   - name: reencrypt
     listen: "127.0.0.1:8445"
     backends: ["127.0.0.1:8002"]
     tls: { cert: ../certs/server.crt, key: ../certs/server.key }
     backend_tls: { ca: ../certs/ca.crt, server_name: localhost }
 
-  # The same, but the backend must show this very certificate.
+  # Re-encryption with a pinned backend certificate.
   - name: pinned
     listen: "127.0.0.1:8450"
     backends: ["127.0.0.1:8002"]
     tls: { cert: ../certs/server.crt, key: ../certs/server.key }
     backend_tls: { pinned_cert: ../certs/server.crt, server_name: localhost }
 
-  # Clients show certificates, and may go where they are allowed to.
+  # Mutual TLS, with per-client authorization of backends.
   - name: mutual
     listen: "127.0.0.1:8446"
     balance: least_connections
@@ -61,7 +61,7 @@ rules:
         - "client.c-deny-127.0.0.1:8000"
         - "client.c-deny-127.0.0.1:8001"
 
-  # Clients may show certificates; each name has a limit of its own.
+  # Optional client certificates, with a rate limit per identity.
   - name: optional
     listen: "127.0.0.1:8447"
     backends: ["127.0.0.1:8000", "127.0.0.1:8001"]
@@ -72,7 +72,7 @@ rules:
       client_auth: optional
     rate_limit: { connections_per_second: 1, burst: 3, key: identity }
 
-  # Nothing is decrypted: TLS ends at the backend, found by the name that is asked for.
+  # TLS passthrough: the backend terminates TLS and is selected by server name.
   - name: through
     listen: "127.0.0.1:8448"
     backends: []
@@ -82,7 +82,7 @@ rules:
         - { server_name: localhost, backends: ["127.0.0.1:8002"] }
         - { server_name: "*.example.com", backends: ["127.0.0.1:8002"] }
 
-  # PROXY headers: expected from a load balancer in front, and sent to the backend.
+  # PROXY protocol: required from a downstream load balancer, and sent to the backend.
   - name: proxied
     listen: "127.0.0.1:8449"
     backends: ["127.0.0.1:8003"]

@@ -1,19 +1,19 @@
-# One tidegate node in front of three small backends. The node's configuration is
-# cluster-configs/single.yaml, mounted; change it while the node runs.
+# One tidegate node in front of three test backends. The node mounts cluster-configs/single.yaml and reloads it when it
+# changes.
 #
 #   docker-compose -f deploy/docker-compose.single.yml up --build      (or: docker compose -f …)
-#   curl http://127.0.0.1:8080/                                  (NODE_PORT=… when it is taken)
+#   curl http://127.0.0.1:8080/                                  (set NODE_PORT if 8080 is in use)
 
 version: "3.8"
 
-# Built once, by the first service, and found by the others.
+# The first service builds the image, and the others reuse it.
 x-image: &image
   image: tidegate:local
   pull_policy: never
 
 x-backend: &backend
   <<: *image
-  # The image's check asks a node's admin listener; a backend has none.
+  # The image's health check queries the admin listener, which backends do not have.
   healthcheck: { disable: true }
   stop_grace_period: 1s
 
@@ -24,10 +24,10 @@ services:
       context: ..
       dockerfile: deploy/Dockerfile
     command: ["run", "--config", "/etc/tidegate/single.yaml"]
-    # The directory and not one file: an editor replaces files, and a mounted file would stay the old one.
+    # Mount the directory: editors replace files, and a mount of a single file would keep the old version.
     volumes: ["../cluster-configs:/etc/tidegate:ro"]
     ports: ["127.0.0.1:${NODE_PORT:-8080}:8080"]
-    # More than drain_delay and shutdown_timeout together, or draining is cut short.
+    # Must exceed drain_delay plus shutdown_timeout, or the graceful shutdown is cut short.
     stop_grace_period: 40s
 
   backend1:

@@ -85,7 +85,7 @@ impl Program {
                 let (session, identity) = timeout(HANDSHAKE, shaking).await??;
                 (
                     MaybeTlsStream::sealed(stream, session),
-                    identity.ok_or("it has shown no certificate")?,
+                    identity.ok_or("the client sent no certificate")?,
                 )
             }
         };

@@ -274,7 +274,7 @@ fn what_cannot_be_done_is_told_with_its_exit_code() {
         ("members", 1, "start one with `tidegate run`"),
         ("health", 1, "start one with `tidegate run`"),
         ("status --token-file /nowhere", 1, "cannot read the token /nowhere"),
-        ("status --admin ftp://node1", 2, "write `http://host:port`"),
+        ("status --admin ftp://node1", 2, "use `http://host:port`"),
         ("members --format yaml", 2, "[possible values: table, json]"),
         ("fly", 2, "unrecognized subcommand"),
         ("backend weight 0 10.0.0.9:80", 2, "a whole number from 0 to 65535"),
@@ -744,7 +744,8 @@ fn the_doctor_looks_at_the_machine_without_a_node_and_exits_by_what_it_finds() {
     assert_eq!(finding["command"], "tidegate check a.yaml");
     let skipped = report["skipped"].as_array().unwrap();
     let no_node = |one: &serde_json::Value| {
-        one["check"] == "ready" && one["why"].as_str().unwrap().starts_with("no node answers at")
+        one["check"] == "ready"
+            && one["why"].as_str().unwrap().starts_with("no node is listening at")
     };
     assert!(skipped.iter().any(no_node), "{said}");
 

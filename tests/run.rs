@@ -224,11 +224,11 @@ cluster: {{ bind_addr: \"127.0.0.1:0\" }}
     let _node = Node::start(&file, 256);
     assert!(holds_within(SOON, || serves(listen)), "it does not come up");
     for (words, code, said) in [
-        ("connections --rule web", 0, "no connection\n"),
+        ("connections --rule web", 0, "no connections\n"),
         ("connections --rule wbe", 1, "no node has a rule `wbe`; did you mean `web`?"),
         ("connections --rule wbe --local", 1, "did you mean `web`?"),
         ("connections kill --rule wbe", 1, "did you mean `web`?"),
-        ("limits --clients --rule web", 0, "no client was refused"),
+        ("limits --clients --rule web", 0, "no client was rejected"),
         ("limits --clients --rule wbe", 1, "did you mean `web`?"),
         ("config show --rule wbe", 1, "did you mean `web`?"),
         ("connections --backend 127.0.0.1:2", 0, "no node has a backend `127.0.0.1:2` now"),
@@ -321,7 +321,7 @@ rules: [{{ listen: \"127.0.0.1:{listen}\", backends: [\"{}\"], tls: {{ cert: a.c
     let _node = Node::start(&file, 256);
     assert!(holds_within(SOON, || serves(listen)), "it does not come up");
     let told = |what: &str| status(admin).contains(what);
-    let good = || told("ready ") && !told("are of no use");
+    let good = || told("ready ") && !told("failed to load");
     let [second, its_key] = certificate();
     fs::write(&cert, second).unwrap();
     let unfit = || told("a.key is not the key of");
@@ -411,7 +411,8 @@ rules: [{{ listen: \"127.0.0.1:{listen}\", backends: [\"{}\"], tls: {{ cert: a.c
     let mut node = start_with_last_good(&file);
     assert!(holds_within(SOON, || serves(first)), "the last good one does not run");
     let shown = || status(admin);
-    let told = || shown().contains("THE LAST GOOD ONE") && shown().contains("lb.yaml:1:8: rules");
+    let told =
+        || shown().contains("LAST GOOD CONFIGURATION") && shown().contains("lb.yaml:1:8: rules");
     assert!(holds_within(SOON, told), "{}", shown());
 
     fs::write(&key, "a broken key").unwrap();
@@ -451,7 +452,7 @@ rules: [{{ listen: \"127.0.0.1:{listen}\", backends: [\"127.0.0.1:1\"], health_c
     fs::write(&file, text).unwrap();
     fs::write(&home, "in the way").unwrap();
     let _node = start_with_last_good(&file);
-    let told = || status(admin).contains("NOT KEPT");
+    let told = || status(admin).contains("NOT SAVED");
     assert!(holds_within(SOON, || serves(listen) && told()), "{}", status(admin));
     fs::remove_file(&home).unwrap();
     let kept = || home.join("last-good.json").exists() && !told();
@@ -536,7 +537,7 @@ cluster: {{ bind_addr: \"127.0.0.1:0\" }}
     assert!(taken.status.success(), "{}", String::from_utf8_lossy(&taken.stderr));
     assert!(serves(more), "it did not wait for the outcome");
     let said = String::from_utf8(taken.stdout).unwrap();
-    assert!(said.contains("what changed in cluster waits for a restart"), "{said}");
+    assert!(said.contains("changes to cluster require a restart"), "{said}");
     assert!(said.contains(&format!("last change: rule 127.0.0.1:{more} added\n")), "{said}");
     let again = String::from_utf8(reload(admin).stdout).unwrap();
     assert!(again.contains("nothing has changed\n") && !again.contains("last change"), "{again}");

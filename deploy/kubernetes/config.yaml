@@ -1,5 +1,5 @@
-# The configuration of every pod. A change reaches running pods within about a minute, and they reload it without dropping a
-# connection; nothing needs to be restarted.
+# The configuration of every pod. A change reaches running pods within about a minute, and they reload it without a
+# restart and without dropping connections.
 
 apiVersion: v1
 kind: ConfigMap
@@ -8,28 +8,28 @@ metadata:
   labels: { app.kubernetes.io/name: tidegate }
 data:
   lb.yaml: |
-    # Together less than terminationGracePeriodSeconds of the StatefulSet (60 s).
-    drain_delay: 10s                  # a pod that ends serves until all of Kubernetes has heard of it
+    # The sum must be less than the StatefulSet's terminationGracePeriodSeconds (60 s).
+    drain_delay: 10s                  # keep serving until the pod is removed from all endpoints
     shutdown_timeout: 40s
 
-    # Probes and Prometheus come from outside of the pod. Probes need no token, all else does.
+    # Probes and Prometheus connect from outside the pod. Everything except the probes requires the token.
     admin: { listen: "0.0.0.0:9900", token_file: ./token }
 
     rules:
       - name: web
         listen: "0.0.0.0:8080"
         protocol: http
-        # A headless service (clusterIP: None): its name has the addresses of all pods that are ready, and is resolved again and again.
+        # A headless service (clusterIP: None) resolves to all ready pods. tidegate re-resolves it periodically.
         backends: ["web-headless.default.svc.cluster.local:8080"]
         health_check: { type: http, path: /healthz }
-        retries: {}                   # a pod that has just gone costs nobody a request
-        rate_limit: { requests_per_second: 300, burst: 600 }      # per client address, over all pods together
+        retries: {}                   # retry requests that were sent to a pod that just terminated
+        rate_limit: { requests_per_second: 300, burst: 600 }      # per client address, across all pods
 
     cluster:
       enabled: true
       node_name: "${POD_NAME}"
       bind_addr: "0.0.0.0:9090"
-      # All pods at once, this one included; asked again whenever nodes are missing.
+      # Resolves to all pods, including this one. The name is resolved again whenever nodes are missing.
       peers: ["tidegate-headless:9090"]
       keys_file: ./cluster.keys
       state_dir: /var/lib/tidegate

@@ -1,4 +1,4 @@
-# Machines that are emptied for maintenance take one node at a time.
+# Draining Kubernetes nodes for maintenance evicts only one tidegate pod at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

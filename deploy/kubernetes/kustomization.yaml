@@ -1,4 +1,4 @@
-# kubectl apply -k deploy/kubernetes, or name this directory among the `resources` of an overlay of your own.
+# Run `kubectl apply -k deploy/kubernetes`, or list this directory under `resources` in your own overlay.
 
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
@@ -9,5 +9,5 @@ resources:
   - disruption-budget.yaml
 images:
   - name: tidegate
-    newName: registry.example.com/tidegate      # where you have pushed it
+    newName: registry.example.com/tidegate      # your registry
     newTag: "0.2.0"

@@ -1,4 +1,4 @@
-# Where traffic comes in.
+# The entry point for client traffic.
 apiVersion: v1
 kind: Service
 metadata:
@@ -6,13 +6,13 @@ metadata:
   labels: { app.kubernetes.io/name: tidegate }
 spec:
   type: LoadBalancer
-  # Keeps the clients' addresses, by which limits and bans go; with `Cluster` all would come from the machines of Kubernetes.
+  # Preserves client IPs, which limits and bans depend on. With `Cluster`, all traffic would come from Kubernetes nodes.
   externalTrafficPolicy: Local
   selector: { app.kubernetes.io/name: tidegate }
   ports:
     - { name: http, port: 80, targetPort: http }
 ---
-# How the nodes find each other: a name that has the addresses of all pods.
+# Peer discovery: this name resolves to all pods.
 apiVersion: v1
 kind: Service
 metadata:
@@ -20,7 +20,7 @@ metadata:
   labels: { app.kubernetes.io/name: tidegate }
 spec:
   clusterIP: None
-  # A node is ready when it has its peers' answer, so they must be found before.
+  # A node waits for a peer's response before it becomes ready, so pods must be discoverable earlier.
   publishNotReadyAddresses: true
   selector: { app.kubernetes.io/name: tidegate }
   ports:

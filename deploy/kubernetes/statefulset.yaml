@@ -1,4 +1,4 @@
-# Three nodes of one cluster. A pod's name, which it keeps over restarts, is its node's name.
+# A three-node cluster. Each node is named after its pod, whose name is stable across restarts.
 
 apiVersion: apps/v1
 kind: StatefulSet
@@ -8,9 +8,9 @@ metadata:
 spec:
   replicas: 3
   serviceName: tidegate-headless
-  # No node is first: all start at once. An update still takes them one after the other.
+  # Pods can start in any order. Rolling updates still replace one pod at a time.
   podManagementPolicy: Parallel
-  # Balancers in front find a new pod before the next one goes.
+  # Gives external load balancers time to discover a new pod before the next one is replaced.
   minReadySeconds: 10
   selector:
     matchLabels: { app.kubernetes.io/name: tidegate }
@@ -18,7 +18,7 @@ spec:
     metadata:
       labels: { app.kubernetes.io/name: tidegate }
     spec:
-      # More than drain_delay and shutdown_timeout together. SIGTERM drains by itself, so there is no preStop hook.
+      # Must exceed drain_delay plus shutdown_timeout. SIGTERM starts a graceful shutdown, so no preStop hook is needed.
       terminationGracePeriodSeconds: 60
       automountServiceAccountToken: false
       enableServiceLinks: false
@@ -26,7 +26,7 @@ spec:
         runAsNonRoot: true
         runAsUser: 65532
         runAsGroup: 65532
-        # Reads the mounted keys, which belong to root, and writes its state.
+        # Lets the node read the mounted keys, which root owns, and write its state.
         fsGroup: 65532
         seccompProfile: { type: RuntimeDefault }
       affinity:
@@ -40,7 +40,7 @@ spec:
       containers:
         - name: tidegate
           image: tidegate
-          # A pod that is restarted with a broken configuration runs the last good one, and says so.
+          # A pod that restarts with an invalid configuration falls back to the last good one and reports this.
           args: [run, --config, /etc/tidegate/lb.yaml, --last-good, /var/lib/tidegate/last-good]
           env:
             - name: POD_NAME
@@ -52,7 +52,8 @@ spec:
             - { name: gossip, containerPort: 9090, protocol: UDP }
             - { name: push-pull, containerPort: 9090, protocol: TCP }
             - { name: admin, containerPort: 9900 }
-          # Says why in `tidegate status`. Two seconds at most until nobody is sent to a pod that drains: less than drain_delay.
+          # A draining pod becomes unready within 2 s, which is less than drain_delay. `tidegate status` shows the
+          # reason.
           readinessProbe:
             httpGet: { path: /readyz, port: admin }
             periodSeconds: 2
@@ -66,11 +67,11 @@ spec:
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
-            # Ports below 1024 are the service's matter, so none is needed.
+            # The Service maps ports below 1024, so the container needs no capabilities.
             capabilities: { drop: [ALL] }
           resources:
             requests: { cpu: 500m, memory: 256Mi }
-            # No limit of processors: a throttled node looks dead to its peers.
+            # No CPU limit: a throttled node appears to have failed to its peers.
             limits: { memory: 1Gi }
           volumeMounts:
             - { name: config, mountPath: /etc/tidegate, readOnly: true }
@@ -82,7 +83,7 @@ spec:
             sources:
               - configMap: { name: tidegate }
               - secret: { name: tidegate }
-        # Bans and drains outlive a pod, as its peers have them. To have them outlive all pods at once, claim a volume instead
-        # (volumeClaimTemplates).
+        # Bans and drains survive the loss of a pod, because its peers have copies. To keep them when all pods restart
+        # together, use a persistent volume (volumeClaimTemplates).
         - name: state
           emptyDir: {}

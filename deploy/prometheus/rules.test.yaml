@@ -4,7 +4,7 @@ rule_files: [rules.yaml]
 evaluation_interval: 1m
 
 tests:
-  - name: whatever goes wrong is told
+  - name: each failure fires its alert
     interval: 1m
     input_series:
       - { series: 'tidegate_ready{job="lb",instance="a"}', values: "0x180" }
@@ -20,7 +20,8 @@ tests:
       - { series: 'tidegate_breaker_open{job="lb",instance="a",rule="site",backend="10.0.1.1:80"}', values: "1x180" }
       - { series: 'tidegate_config_ok{job="lb",instance="a"}', values: "0x180" }
       - { series: 'tidegate_config_drift{job="lb",instance="a"}', values: "1x180" }
-      # Time begins in 1970: this one ends after three hours, and the next was due half an hour ago.
+      # Test time starts at the Unix epoch. This certificate expires after 3 hours, and the next series is 30 minutes
+      # overdue.
       - { series: 'tidegate_certificate_expiry_timestamp_seconds{job="lb",instance="a",kind="certificate",name="www"}', values: "10800x180" }
       - { series: 'tidegate_certificate_expiry_timestamp_seconds{job="lb",instance="a",kind="revocation_list",name="ca"}', values: "1800x180" }
       - { series: 'tidegate_certificates_ok{job="lb",instance="a"}', values: "0x180" }
@@ -57,11 +58,11 @@ tests:
           - { labels: '{alertname="TidegateSessionsFail"}', value: 1 }
           - { labels: '{alertname="TidegateStateNotWritten"}', value: 1 }
 
-  - name: a route is without backends when all its groups with weight are
+  - name: a route has no backend when all its groups with a nonzero weight are down
     interval: 1m
     input_series:
       - { series: 'tidegate_ready{job="lb",instance="a"}', values: "1x60" }
-      # Another group serves.
+      # Another group serves the route.
       - { series: 'tidegate_backend_states{job="lb",instance="a",rule="web/canary",state="up"}', values: "2x60" }
       - { series: 'tidegate_backend_states{job="lb",instance="a",rule="web/canary",state="down"}', values: "0x60" }
       - { series: 'tidegate_backend_states{job="lb",instance="a",rule="web/canary#2",state="up"}', values: "0x60" }
@@ -85,7 +86,7 @@ tests:
           - { labels: '{alertname="TidegateNoBackend", rule="web/blue"}', value: 1 }
           - { labels: '{alertname="TidegateNoBackend", rule="tcp#2"}', value: 1 }
 
-  - name: there was never a node
+  - name: no node was ever scraped
     interval: 1m
     input_series: []
     promql_expr_test:
@@ -93,7 +94,7 @@ tests:
         eval_time: 5m
         exp_samples: [{ labels: '{alertname="TidegateNoNode"}', value: 1 }]
 
-  - name: all nodes of one cluster are gone, and none is left to say so
+  - name: all nodes of one cluster stop exporting metrics
     interval: 1m
     input_series:
       - { series: 'tidegate_ready{job="lb",instance="a"}', values: "1x30 _x90" }
@@ -107,7 +108,7 @@ tests:
         eval_time: 2h
         exp_samples: [{ labels: '{alertname="TidegateNoNode", job="lb"}', value: 1 }]
 
-  - name: a move to keys that was never finished
+  - name: an unfinished migration to encrypted gossip
     interval: 1m
     input_series:
       - { series: 'tidegate_ready{job="lb",instance="a"}', values: "1x1500" }
@@ -121,7 +122,7 @@ tests:
         eval_time: 25h
         exp_samples: [{ labels: '{alertname="TidegateGossipPlaintext"}', value: 1 }]
 
-  - name: a backend that comes and goes is never down for long, and one that is restarted now and then is well
+  - name: a flapping backend alerts, and occasional restarts do not
     interval: 1m
     input_series:
       - { series: 'tidegate_ready{job="lb",instance="a"}', values: "1x180" }
@@ -134,7 +135,7 @@ tests:
         eval_time: 2h
         exp_samples: [{ labels: '{alertname="TidegateBackendFlaps", backend="10.0.1.1:80"}', value: 1 }]
 
-  - name: errors that swing around the threshold wake people once
+  - name: an error rate that oscillates around the threshold pages once
     interval: 1m
     input_series:
       - { series: 'tidegate_ready{job="lb",instance="a"}', values: "1x110" }
@@ -145,31 +146,31 @@ tests:
         eval_time: 100m
         exp_samples: [{ labels: '{alertname="TidegateRequestsFail"}', value: 1 }]
 
-  - name: an ordinary night wakes nobody
+  - name: normal operation fires no alert
     interval: 1m
     input_series:
       # A rolling restart.
       - { series: 'tidegate_ready{job="lb",instance="a"}', values: "1x30 0 _ 1x148" }
       - { series: 'tidegate_ready{job="lb",instance="b"}', values: "1x40 0 _ 1x138" }
       - { series: 'tidegate_config_drift{job="lb",instance="a"}', values: "0x30 1x10 0x140" }
-      # One backend is drained for good, and one restarts.
+      # One backend is drained permanently, and one restarts.
       - { series: 'tidegate_backend_states{job="lb",instance="a",rule="web",state="drain"}', values: "1x180" }
       - { series: 'tidegate_backend_states{job="lb",instance="a",rule="web",state="up"}', values: "2x60 1x5 2x115" }
       - { series: 'tidegate_backend_states{job="lb",instance="a",rule="web",state="down"}', values: "0x60 1x5 0x115" }
-      # All backends of a rule were drained by hand.
+      # An operator drained all backends of a rule.
       - { series: 'tidegate_backend_states{job="lb",instance="a",rule="old",state="up"}', values: "0x180" }
       - { series: 'tidegate_backend_states{job="lb",instance="a",rule="old",state="drain"}', values: "2x180" }
-      # Hardly anybody is awake, and one session in four fails.
+      # Traffic is very low, and 25% of sessions fail.
       - { series: 'tidegate_sessions_total{job="lb",instance="a",rule="web",reason="ok"}', values: "0+3x180" }
       - { series: 'tidegate_sessions_total{job="lb",instance="a",rule="web",reason="upstream_reset"}', values: "0+1x180" }
-      # Clients that are refused as configured are no fault.
+      # Rejections by configured limits are not failures.
       - { series: 'tidegate_sessions_total{job="lb",instance="a",rule="api",reason="rate_limited"}', values: "0+6000x180" }
       - { series: 'tidegate_requests_total{job="lb",instance="a",rule="api",route="a",code="4xx"}', values: "0+6000x180" }
-      # Nodes that meet again.
+      # Nodes rejoin.
       - { series: 'tidegate_gossip_dropped_total{job="lb",instance="a",reason="unknown_boot"}', values: "0+60x180" }
       # A port scan.
       - { series: 'tidegate_gossip_dropped_total{job="lb",instance="a",reason="too_short"}', values: "0x60 1000x120" }
-      # Plaintext by choice.
+      # The cluster deliberately uses plaintext gossip.
       - { series: 'tidegate_gossip_authenticated{job="lb",instance="a"}', values: "0x180" }
       - { series: 'tidegate_gossip_sealing_key{job="lb",instance="a"}', values: "0x180" }
       # Renewed with 30 days left.

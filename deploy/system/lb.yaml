@@ -1,22 +1,22 @@
-# The configuration of tidegate.service. A running node takes a change over within two seconds; a faulty
-# one changes nothing, and `tidegate check /etc/tidegate/lb.yaml` names every fault.
+# The configuration of tidegate.service. A running node applies changes within 2 seconds and ignores an invalid file.
+# `tidegate check /etc/tidegate/lb.yaml` lists all errors.
 
 rules:
-  # Answers to this machine alone, so that there is something to see: curl http://127.0.0.1:8080/
+  # A placeholder on loopback, to verify the installation: curl http://127.0.0.1:8080/
   - name: welcome
     listen: "127.0.0.1:8080"
     protocol: http
     routes:
       - respond: { status: 200, body: "tidegate works. Its configuration is /etc/tidegate/lb.yaml\n", content_type: text/plain }
 
-  # What it is for: clients of port 80 go to two servers, whose health is checked.
+  # Example: balance port 80 across two backends with health checks.
   # - name: web
   #   listen: "0.0.0.0:80"
   #   backends: ["10.0.0.11:8080", "10.0.0.12:8080"]
   #   health_check: { type: http, path: /healthz }
 
-# Several nodes that share limits and health: each names some of the others.
-# `tidegate init /etc/tidegate/lb.yaml --join HOST --force` writes such a file instead of this one.
+# Example: a cluster that shares limits and health checks. Each node lists some of its peers.
+# `tidegate init /etc/tidegate/lb.yaml --join HOST --force` replaces this file with a cluster configuration.
 # cluster:
 #   enabled: true
 #   bind_addr: "0.0.0.0:9090"

@@ -205,7 +205,7 @@ impl Client {
             Ok(body) if is == StatusCode::UNAUTHORIZED => ClientError::Token(target, body.error),
             Ok(body) if !body.last_of.is_empty() => ClientError::LastUsable(target, body.last_of),
             Ok(body) => ClientError::Refused(target, body.error),
-            Err(_) => ClientError::NotTidegate(target, format!("it said {is}")),
+            Err(_) => ClientError::NotTidegate(target, format!("it returned {is}")),
         })
     }
 }
@@ -258,7 +258,7 @@ mod tests {
         let (_fake, plain, _signal) = node(FakeNode::busy(), None).await;
         let target = Target { tls: true, ..plain.clone() };
         let error = Client::new(target.clone(), None).ready().await.unwrap_err();
-        assert_eq!(error.to_string(), format!("{target} answers without TLS: write {plain}"));
+        assert_eq!(error.to_string(), format!("{target} does not use TLS: use {plain}"));
     }
 
     #[tokio::test]
@@ -330,6 +330,6 @@ mod tests {
         let mute = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let target = plain(&mute);
         let client = Client::new(target, None).with_timeout(Duration::from_millis(100));
-        assert!(told(client.ready().await.unwrap_err()).contains("did not answer within 100ms"));
+        assert!(told(client.ready().await.unwrap_err()).contains("did not respond within 100ms"));
     }
 }

@@ -142,7 +142,7 @@ impl CommandError {
             | CommandError::NotFound(text)
             | CommandError::Conflict(text) => text.into(),
             CommandError::LastUsable(of) => {
-                let remedy = "leave `keep_last` out if that is meant";
+                let remedy = "omit `keep_last` to proceed anyway";
                 format!("it is the last usable backend of {}; {remedy}", of.join(", ")).into()
             }
         }
@@ -242,7 +242,7 @@ impl CommandKind {
                 let client = parse_client(&body.client)?;
                 if too_wide(&client) && !body.wide {
                     return Err(CommandError::Invalid(format!(
-                        "{client} is a large part of all addresses: if you mean it, say so with `--wide` \
+                        "{client} covers a large part of the address space: confirm with `--wide` \
                          (API: \"wide\": true)"
                     )));
                 }
@@ -282,9 +282,8 @@ impl CommandKind {
 }
 
 pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, CommandError> {
-    serde_json::from_slice(body).map_err(|error| {
-        CommandError::Invalid(format!("the body is not what this path takes: {error}"))
-    })
+    serde_json::from_slice(body)
+        .map_err(|error| CommandError::Invalid(format!("invalid request body: {error}")))
 }
 
 /// An address or a network, as people write it.
@@ -297,10 +296,10 @@ pub(super) fn parse_client(text: &str) -> Result<IpNet, CommandError> {
         // As the access log and `connections` show it.
         if let Ok(address) = text.parse::<SocketAddr>() {
             let ip = address.ip().to_canonical();
-            let what = format!("`{address}` is one connection of a client; write `{ip}`");
+            let what = format!("`{address}` includes a port; use `{ip}`");
             return CommandError::Invalid(what);
         }
-        let what = "is neither an address nor a network; write `203.0.113.7`, `203.0.113.0/24` or `2001:db8::/32`";
+        let what = "is neither an address nor a network; use a value such as `203.0.113.7`, `203.0.113.0/24` or `2001:db8::/32`";
         CommandError::Invalid(format!("`{}` {what}", printable(text)))
     })
 }
@@ -327,15 +326,15 @@ fn parse_length(text: &str) -> Result<Duration, CommandError> {
     let wrong = |what: &str, remedy: &str| {
         let text = printable(text);
         CommandError::Invalid(format!(
-            "`{text}` {what}; {remedy}, or leave `--for` out for a ban without end"
+            "`{text}` {what}; {remedy}, or omit `--for` for a permanent ban"
         ))
     };
     let length = parse_duration(text).map_err(|e| wrong(&e.to_string(), &e.remedy()))?;
     if length < Duration::from_secs(1) {
-        return Err(wrong("is shorter than a second", "write more"));
+        return Err(wrong("is shorter than a second", "use at least 1s"));
     }
     if length > MAX_BAN {
-        return Err(wrong("is longer than a year", "write less"));
+        return Err(wrong("is longer than a year", "use at most 366d"));
     }
     Ok(length)
 }
@@ -344,13 +343,15 @@ fn selector(body: BackendBody) -> Result<BackendSelector, CommandError> {
     let backend: Endpoint =
         body.backend.parse().map_err(|error| CommandError::Invalid(format!("{error}")))?;
     if backend.port == 0 {
-        return Err(CommandError::Invalid(format!("`{backend}` has port 0, where nobody listens")));
+        return Err(CommandError::Invalid(format!(
+            "`{backend}` has port 0; specify the backend's port"
+        )));
     }
     Ok(BackendSelector { rule: body.rule, route: body.route, backend })
 }
 
 fn parse_weight(weight: u32) -> Result<u32, CommandError> {
-    let too_large = || CommandError::Invalid(format!("a weight is from 0 to {MAX_WEIGHT}"));
+    let too_large = || CommandError::Invalid(format!("the weight must be from 0 to {MAX_WEIGHT}"));
     (weight <= MAX_WEIGHT).then_some(weight).ok_or_else(too_large)
 }
 
@@ -385,7 +386,7 @@ mod tests {
             [("10.0.0.1:80", "`10.0.0.1`"), ("[2001:db8::1]:80", "`2001:db8::1`")]
         {
             let refused = ban(&format!(r#"{{"client": "{logged}"}}"#)).unwrap_err();
-            assert!(refused.text().ends_with(&format!("write {meant}")), "{refused:?}");
+            assert!(refused.text().ends_with(&format!("use {meant}")), "{refused:?}");
         }
         for wrong in ["", "localhost", "10.0.0", "10.0.0.0/33", "*"] {
             let refused = ban(&format!(r#"{{"client": "{wrong}"}}"#)).unwrap_err();

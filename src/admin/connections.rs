@@ -167,7 +167,7 @@ impl ConnectionFilter {
     pub(super) fn of_body(body: &[u8]) -> Result<ConnectionFilter, CommandError> {
         let filter: ConnectionFilter = parse(body)?;
         if filter == ConnectionFilter::default() {
-            let what = "name which connections to end: `id`, `client`, `backend` or `rule`";
+            let what = "select the connections to close with `id`, `client`, `backend` or `rule`";
             return Err(CommandError::Invalid(what.to_owned()));
         }
         filter.read().map(|_| filter)
@@ -189,12 +189,12 @@ impl ConnectionQuery {
         let sort = query.get("sort").map(|sort| ConnectionOrder::deserialize(sort_name(sort)));
         let sort = sort.transpose().map_err(|_| {
             let known = "`bytes`, `upload`, `download`, `oldest`, `newest` or `idle`";
-            CommandError::Invalid(format!("`sort` takes {known}"))
+            CommandError::Invalid(format!("`sort` must be {known}"))
         })?;
         let limit = query.get("limit").map(str::parse::<usize>).transpose().ok();
         let limit = limit.map(|limit| limit.unwrap_or(DEFAULT_LIMIT)).filter(|n| *n <= MOST_ROWS);
         let limit = limit.ok_or_else(|| {
-            CommandError::Invalid(format!("`limit` takes a number from 0 to {MOST_ROWS}"))
+            CommandError::Invalid(format!("`limit` must be a number from 0 to {MOST_ROWS}"))
         })?;
         Ok(ConnectionQuery { filter, sort: sort.unwrap_or_default(), limit })
     }
@@ -277,8 +277,8 @@ mod tests {
             ("client=here", "neither an address nor a network"),
             ("backend=10.0.0.1", "no port"),
             ("id=7", "`id`"),
-            ("sort=size", "`sort` takes"),
-            ("limit=many", "`limit` takes"),
+            ("sort=size", "`sort` must be"),
+            ("limit=many", "`limit` must be"),
             ("limit=10001", "from 0 to 10000"),
         ] {
             let refused = asked(&format!("{PATH}?{query}")).unwrap_err();

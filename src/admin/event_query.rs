@@ -35,15 +35,19 @@ impl EventQuery {
     pub(super) fn of(query: &Query, headers: &HeaderMap) -> Result<EventQuery, String> {
         let length = |name: &str, default| match query.get(name) {
             None => Ok(default),
-            Some(text) => humantime::parse_duration(text)
-                .map_err(|error| format!("`{name}={text}` is no time as `20s` is: {error}")),
+            Some(text) => humantime::parse_duration(text).map_err(|error| {
+                format!("`{name}={text}` is not a duration such as `20s`: {error}")
+            }),
         };
         let kinds = query.get("kind").into_iter().flat_map(|kinds| kinds.split(','));
         let kinds: Vec<String> = kinds.map(str::to_owned).collect();
         let known = |kind: &String| EventKind::ALL.iter().any(|known| known.name() == kind);
         if let Some(unknown) = kinds.iter().find(|kind| !known(kind)) {
             let all: Vec<&str> = EventKind::ALL.iter().map(|kind| kind.name()).collect();
-            return Err(format!("there is no kind `{unknown}`; there are {}", all.join(", ")));
+            return Err(format!(
+                "unknown event kind `{unknown}`; expected one of {}",
+                all.join(", ")
+            ));
         }
         // A browser that lost its stream says where it was.
         let last = headers.get("last-event-id").and_then(|id| id.to_str().ok());

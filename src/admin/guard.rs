@@ -61,28 +61,26 @@ impl Refusal {
     pub fn text(self) -> &'static str {
         match self {
             Refusal::NoToken => {
-                "this listener wants a token: send `Authorization: Bearer …` with the content of \
+                "a token is required: send `Authorization: Bearer …` with the content of \
                  admin.token_file"
             }
             Refusal::WrongToken => {
-                "the token is not the one in admin.token_file; if that has just changed, it holds in \
-                 two seconds"
+                "the token does not match admin.token_file; a change to that file takes effect \
+                 within 2 seconds"
             }
             Refusal::ForeignHost => {
-                "the Host header does not name this machine; use 127.0.0.1 or localhost, or set \
+                "the Host header does not name this host; use 127.0.0.1 or localhost, or set \
                  admin.token_file and list the proxy in admin.trusted_origins"
             }
-            Refusal::ForeignOrigin => "calls from pages of another origin are refused",
+            Refusal::ForeignOrigin => "cross-origin requests are not allowed",
             Refusal::TokenNeeded => {
-                "changing calls from other machines need a token: set admin.token_file"
+                "changes from other hosts require a token: set admin.token_file"
             }
-            Refusal::NoTls => {
-                "a page without TLS only reads, but on the node's own machine: set admin.tls"
-            }
-            Refusal::Careless => "this listener speaks TLS: write `https://`",
-            Refusal::CookieAlone => "this page has not shown the token: sign in again",
+            Refusal::NoTls => "changes from a browser on another host require TLS: set admin.tls",
+            Refusal::Careless => "this listener requires TLS: use `https://`",
+            Refusal::CookieAlone => "this session is not authorized to make changes: sign in again",
             Refusal::UnknownProxy => {
-                "it came through a proxy whose address is not in admin.trusted_origins"
+                "it was loaded through a proxy whose origin is not in admin.trusted_origins"
             }
         }
     }

@@ -100,8 +100,9 @@ impl ClientFilter {
     pub(super) fn of(query: &Query) -> Result<ClientFilter, CommandError> {
         let text = |name| query.get(name).filter(|text| !text.is_empty()).map(str::to_owned);
         let top = text("limit").map(|limit| limit.parse()).transpose();
-        let top =
-            top.map_err(|_| CommandError::Invalid("`limit` takes a whole number".to_owned()))?;
+        let top = top.map_err(|_| {
+            CommandError::Invalid("`limit` must be a non-negative integer".to_owned())
+        })?;
         let all_nodes = query.everywhere()?;
         Ok(ClientFilter { rule: text("rule"), client: text("client"), top, all_nodes })
     }

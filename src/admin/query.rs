@@ -21,7 +21,7 @@ impl Query {
         unknown.map_or(Ok(()), |(name, _)| {
             let (name, known) = (printable(name), known.join("`, `"));
             Err(CommandError::Invalid(format!(
-                "`{name}` is no parameter here; there are `{known}`"
+                "unknown parameter `{name}`; expected one of `{known}`"
             )))
         })
     }
@@ -31,7 +31,7 @@ impl Query {
         match self.get("nodes") {
             None => Ok(false),
             Some("all") => Ok(true),
-            Some(_) => Err(CommandError::Invalid("`nodes` takes `all`".to_owned())),
+            Some(_) => Err(CommandError::Invalid("`nodes` must be `all`".to_owned())),
         }
     }
 

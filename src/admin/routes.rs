@@ -95,11 +95,11 @@ pub fn authorize(head: &Parts, link: Link, guard: &Guard) -> Result<Authorized, 
         }));
     }
     let Some(route) = route else {
-        let what = "there is nothing here; `/` lists what there is";
+        let what = "unknown path; see /docs/admin-api for the available endpoints";
         return Err(Box::new(error(StatusCode::NOT_FOUND, what)));
     };
     if !route.takes(&head.method) {
-        let what = format!("this path takes {}", route.allow());
+        let what = format!("method not allowed; this path accepts {}", route.allow());
         let mut response = error(StatusCode::METHOD_NOT_ALLOWED, &what);
         response.headers_mut().insert(ALLOW, HeaderValue::from_static(route.allow()));
         return Err(Box::new(response));
@@ -288,7 +288,7 @@ fn config(query: &Query, api: &dyn NodeApi) -> HttpResponse {
     match (query.get("format"), api.config(&asked)) {
         (None | Some("json"), Ok(config)) => json(StatusCode::OK, &config),
         (Some("yaml"), Ok(config)) => respond(StatusCode::OK, "application/yaml", config.yaml),
-        (Some(_), Ok(_)) => error(StatusCode::BAD_REQUEST, "`format` takes `json` or `yaml`"),
+        (Some(_), Ok(_)) => error(StatusCode::BAD_REQUEST, "`format` must be `json` or `yaml`"),
         (_, Err(why)) => error(StatusCode::NOT_FOUND, &why),
     }
 }

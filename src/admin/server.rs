@@ -145,7 +145,7 @@ async fn serve_scope(shared: Shared, listener: TcpListener, mut drain: DrainWatc
             Err(error) => {
                 // Logged once per series of failures: ten lines a second would flood the log.
                 if !std::mem::replace(&mut failing, true) {
-                    tracing::warn!(%error, "the admin listener cannot accept; it keeps trying");
+                    tracing::warn!(%error, "admin listener accept failed; retrying");
                 }
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
@@ -327,7 +327,7 @@ impl Connections {
     async fn one_ended(&mut self) {
         match self.tasks.join_next().await {
             Some(Err(error)) if error.is_panic() => {
-                tracing::error!("an admin request panicked; its connection was closed");
+                tracing::error!("admin request handler panicked; connection closed");
             }
             Some(_) => {}
             None => std::future::pending().await,

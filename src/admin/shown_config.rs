@@ -26,7 +26,9 @@ impl ConfigQuery {
             None | Some("false") => false,
             Some("" | "true") => true,
             Some(_) => {
-                return Err(CommandError::Invalid("`changed` takes `true` or `false`".to_owned()));
+                return Err(CommandError::Invalid(
+                    "`changed` must be `true` or `false`".to_owned(),
+                ));
             }
         };
         let rule = query.get("rule").filter(|rule| !rule.is_empty()).map(str::to_owned);

@@ -190,7 +190,7 @@ fn the_files_of_init_make_one_cluster() {
     let admin = format!("http://{}", nodes[1].admin);
     let kill = ["connections", "kill", "--client", "203.0.113.7", "--admin", &admin];
     let said = other.inside(|| run(Command::new(binary()).args(kill), SOON));
-    assert_eq!(said, "no connection was ended\n");
+    assert_eq!(said, "no connections were closed\n");
 }
 
 #[test]

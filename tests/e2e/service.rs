@@ -191,7 +191,7 @@ fn tells_faults(machine: &Machine) {
     machine.does("systemctl restart tidegate");
     machine.until("the node is ready again", "tidegate health");
     let status = machine.does("tidegate status");
-    assert!(status.contains("THE LAST GOOD ONE") && status.contains("workers: "), "{status}");
+    assert!(status.contains("LAST GOOD CONFIGURATION") && status.contains("workers: "), "{status}");
     machine.does(&format!("cp /root/good {CONFIG}; systemctl reload tidegate"));
     let status = machine.does("tidegate status");
     assert!(!status.contains("LAST GOOD"), "{status}");

@@ -273,7 +273,7 @@ async fn the_last_usable_backend_is_kept_on_request_and_its_loss_is_told() {
     assert!(!served(world.at(8001)).await);
     let unserved = world.view::<Status>("/api/v1/status").await.unserved;
     let found: Vec<_> = unserved.iter().map(|one| (&*one.rule, &*one.why)).collect();
-    assert_eq!(found, [("web", "2 drained: its clients are refused")]);
+    assert_eq!(found, [("web", "2 drained: clients are rejected")]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -284,7 +284,7 @@ cluster: {{ enabled: true, bind_addr: "{host}:9090" }}
     until("the route is without backends", || async {
         let status: Status = world.view("/api/v1/status").await;
         let unserved: Vec<_> = status.unserved.iter().map(|one| (&*one.rule, &*one.why)).collect();
-        unserved == [("web/canary", "2 drained: its clients are refused")]
+        unserved == [("web/canary", "2 drained: clients are rejected")]
     })
     .await;
 }

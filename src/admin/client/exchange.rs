@@ -63,7 +63,7 @@ impl Client {
                 .map_err(|error| not_tidegate(error.to_string()))?
                 .to_bytes();
             let text = String::from_utf8(body.into())
-                .map_err(|_| not_tidegate("its answer is not text".to_owned()))?;
+                .map_err(|_| not_tidegate("its response is not UTF-8".to_owned()))?;
             Ok((status, text))
         };
         // The connection makes progress only when polled; its errors show in the exchange.
@@ -100,7 +100,8 @@ impl Client {
         }
         if let Some(token) = &self.token {
             let mut value = HeaderValue::from_str(&format!("Bearer {token}")).map_err(|_| {
-                let what = "the token has characters that a header cannot carry".to_owned();
+                let what =
+                    "the token contains characters that are not valid in an HTTP header".to_owned();
                 ClientError::Token(self.target.clone(), what)
             })?;
             value.set_sensitive(true);

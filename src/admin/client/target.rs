@@ -22,7 +22,7 @@ pub struct Target {
 
 /// A text that is not a [`Target`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is not an admin listener; write `http://host:port`, for example {DEFAULT_URL}")]
+#[error("`{0}` is not a valid admin URL; use `http://host:port`, for example {DEFAULT_URL}")]
 pub struct TargetError(String);
 
 impl FromStr for Target {

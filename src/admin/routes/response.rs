@@ -56,7 +56,7 @@ pub fn too_large() -> HttpResponse {
 
 /// The response to a body that did not arrive in time.
 pub fn too_slow() -> HttpResponse {
-    error(StatusCode::REQUEST_TIMEOUT, "the body did not come in time")
+    error(StatusCode::REQUEST_TIMEOUT, "timed out reading the request body")
 }
 
 /// `response` with a page of the dashboard in place of its body.
@@ -99,7 +99,10 @@ pub(super) fn json(status: StatusCode, value: &impl Serialize) -> HttpResponse {
         }
         // The types of the API always serialize; if one did not, the response says so.
         Err(fault) => {
-            let body = format!("{{\"error\":\"cannot be written as JSON: {}\"}}\n", fault.line());
+            let body = format!(
+                "{{\"error\":\"cannot serialize the response as JSON, at line {}\"}}\n",
+                fault.line()
+            );
             respond(StatusCode::INTERNAL_SERVER_ERROR, "application/json", body)
         }
     }

@@ -7,13 +7,13 @@ use crate::admin::humanize;
 /// `tidegate bans`.
 pub fn bans(view: &Bans, width: Width) -> String {
     if view.bans.is_empty() {
-        return "nobody is banned\n".to_owned();
+        return "no bans\n".to_owned();
     }
     let mut table = Table::new(&["CLIENT", ">LEFT", "CUT", "BY", "SINCE"]);
     for ban in &view.bans {
         table.rows.push(vec![
             ban.client.clone(),
-            ban.left_s.map_or_else(|| "for ever".to_owned(), humanize::seconds),
+            ban.left_s.map_or_else(|| "permanent".to_owned(), humanize::seconds),
             if ban.cut { "yes" } else { "-" }.to_owned(),
             ban.by.clone(),
             ban.since.clone(),
@@ -30,11 +30,11 @@ mod tests {
     #[test]
     fn bans_stand_in_columns() {
         let want = "\
-CLIENT             LEFT  CUT  BY  SINCE
-203.0.113.7       9m50s  yes  n2  2026-01-02T03:04:05Z
-2001:db8::/32  for ever  -    n1  2026-01-02T03:04:05Z
+CLIENT              LEFT  CUT  BY  SINCE
+203.0.113.7        9m50s  yes  n2  2026-01-02T03:04:05Z
+2001:db8::/32  permanent  -    n1  2026-01-02T03:04:05Z
 ";
         assert_eq!(bans(&FakeNode::busy().bans, None), want);
-        assert_eq!(bans(&Bans::default(), None), "nobody is banned\n");
+        assert_eq!(bans(&Bans::default(), None), "no bans\n");
     }
 }

@@ -20,7 +20,7 @@ pub fn connections(view: &FromNodes<Connections>, query: &ConnectionQuery, width
     let mut text = if rows.is_empty() { String::new() } else { table(&rows, width) };
     if rows.len() as u64 != total || total == 0 {
         text += &match (total, rows.len()) {
-            (0, _) => "no connection\n".to_owned(),
+            (0, _) => "no connections\n".to_owned(),
             (_, 0) => format!("{total} connections\n"),
             (_, shown) => format!("the first {shown} of {total} connections; see `--limit`\n"),
         };
@@ -85,14 +85,14 @@ fn table(rows: &[(&str, &Connection)], width: Width) -> String {
 pub fn killed(view: &FromNodes<Killed>) -> String {
     let killed: u64 = view.nodes.iter().map(|node| node.answer.killed).sum();
     let mut text = match killed {
-        0 => "no connection was ended".to_owned(),
-        1 => "1 connection was ended".to_owned(),
-        many => format!("{many} connections were ended"),
+        0 => "no connections were closed".to_owned(),
+        1 => "1 connection was closed".to_owned(),
+        many => format!("{many} connections were closed"),
     };
     // Not to be read as an answer for all.
     if !view.missing.is_empty() && !view.nodes.is_empty() {
         let nodes: Vec<&str> = view.nodes.iter().map(|node| &*node.node).collect();
-        text += &truncate(&format!(" at {}", nodes.join(", ")), usize::MAX);
+        text += &truncate(&format!(" on {}", nodes.join(", ")), usize::MAX);
     }
     text.push('\n');
     let unasked = view.nodes.iter().map(|node| (node.node.as_str(), node.answer.unasked));
@@ -106,7 +106,7 @@ fn not_asked<'a>(
     missing: &'a [NodeMissing],
 ) -> String {
     let busy = unasked.filter(|(_, unasked)| *unasked > 0).map(|(node, unasked)| {
-        (node, format!("is busy: {unasked} of its connections were not asked in time"))
+        (node, format!("is busy: {unasked} of its connections could not be inspected in time"))
     });
     let missing = missing.iter().map(|missing| (missing.node.as_str(), missing.why.clone()));
     let lines = busy.chain(missing);
@@ -178,10 +178,10 @@ mod tests {
         let view = FromNodes { nodes: vec![busy], missing: missing.clone() };
         assert_eq!(
             connections(&view, &query(5), None),
-            "no connection\nn1 is busy: 12 of its connections were not asked in time\nn2 is?asleep\n"
+            "no connections\nn1 is busy: 12 of its connections could not be inspected in time\nn2 is?asleep\n"
         );
         let answer = Killed { killed: 1, unasked: 0 };
         let view = FromNodes { nodes: vec![NodeAnswer { node: "n1".into(), answer }], missing };
-        assert_eq!(killed(&view), "1 connection was ended at n1\nn2 is?asleep\n");
+        assert_eq!(killed(&view), "1 connection was closed on n1\nn2 is?asleep\n");
     }
 }

@@ -7,25 +7,27 @@ use crate::admin::limited_clients::{LimitedClient, LimitedClients};
 /// `tidegate limits --clients`.
 pub fn limited_clients(view: &LimitedClients, width: Width) -> String {
     let mut text = if view.clients.is_empty() {
-        "no client was refused within five minutes, and none is held back now\n".to_owned()
+        "no client was rejected in the last 5 minutes, and none is being throttled\n".to_owned()
     } else {
         table(view).render(width)
     };
     if view.left_out > 0 {
         let least = if view.or_more { "at least " } else { "" };
-        text +=
-            &format!("{least}{} more clients: `--top` shows more, `--rule` fewer\n", view.left_out);
+        text += &format!(
+            "{least}{} more clients; raise `--top` or filter with `--rule`\n",
+            view.left_out
+        );
     }
     for limit in view.limits.iter().filter(|limit| limit.unnamed_5m > 0) {
         text += &format!(
-            "{} ({}): {} more were refused within five minutes, without a note by whom: too much came at once\n",
+            "{} ({}): {} more rejections in the last 5 minutes came too fast to record their clients\n",
             truncate(&limit.limit, usize::MAX),
             limit.counts,
             humanize::count(limit.unnamed_5m)
         );
     }
     for (node, why) in &view.missing {
-        text += &format!("without {}: {}\n", truncate(node, usize::MAX), truncate(why, usize::MAX));
+        text += &format!("missing: {} {}\n", truncate(node, usize::MAX), truncate(why, usize::MAX));
     }
     text
 }
@@ -35,17 +37,17 @@ fn table(view: &LimitedClients) -> Table {
         "LIMIT",
         "COUNTS",
         "CLIENT",
-        "BY",
-        ">REFUSED/10S",
-        ">REFUSED/5M",
-        ">ASKS/S",
+        "KEY",
+        ">REJECTED/10S",
+        ">REJECTED/5M",
+        ">RATE/S",
         "ALLOWED",
-        "AT",
+        "NODES",
     ];
     let mut table = Table::new(&header);
     for client in &view.clients {
         let refuses = !is_paced(client);
-        let count = |count| if refuses { humanize::count(count) } else { "held back".to_owned() };
+        let count = |count| if refuses { humanize::count(count) } else { "throttled".to_owned() };
         table.rows.push(vec![
             client.limit.clone(),
             if client.shadow {
@@ -76,9 +78,9 @@ fn allowed(client: &LimitedClient) -> String {
         counts if counts.ends_with(" at once") => humanize::rate(client.allowed),
         _ => humanize::limit(&client.allowed_text, client.allowed),
     };
-    let together = if client.shared { " for all" } else { "" };
+    let together = if client.shared { ", shared" } else { "" };
     // Where each node counts for itself, a client of several has that of each.
-    let each = if client.scope == "node" && client.nodes.len() > 1 { " a node" } else { "" };
+    let each = if client.scope == "node" && client.nodes.len() > 1 { " per node" } else { "" };
     format!("{most}{together}{each}")
 }
 
@@ -136,19 +138,19 @@ mod tests {
             }],
             left_out: 3,
             or_more: false,
-            missing: BTreeMap::from([("n3".into(), "did not answer".into())]),
+            missing: BTreeMap::from([("n3".into(), "did not respond".into())]),
         };
         let want = [
-            "LIMIT  COUNTS       CLIENT       BY       REFUSED/10S  REFUSED/5M  ASKS/S  ALLOWED     AT",
-            "web    connections  203.0.113.7  address          120        3400      55  10 per day  n2 3000, n1 400",
-            "web    download     a?[2J        address    held back           -       -  1.0 MiB/s   n1",
-            "3 more clients: `--top` shows more, `--rule` fewer",
-            "web (connections): 17 more were refused within five minutes, without a note by whom: too much came at once",
-            "without n3: did not answer",
+            "LIMIT  COUNTS       CLIENT       KEY      REJECTED/10S  REJECTED/5M  RATE/S  ALLOWED     NODES",
+            "web    connections  203.0.113.7  address           120         3400      55  10 per day  n2 3000, n1 400",
+            "web    download     a?[2J        address     throttled            -       -  1.0 MiB/s   n1",
+            "3 more clients; raise `--top` or filter with `--rule`",
+            "web (connections): 17 more rejections in the last 5 minutes came too fast to record their clients",
+            "missing: n3 did not respond",
             "",
         ];
         assert_eq!(limited_clients(&view, None), want.join("\n"));
         let nobody = limited_clients(&LimitedClients::default(), None);
-        assert!(nobody.starts_with("no client was refused"), "{nobody}");
+        assert!(nobody.starts_with("no client was rejected"), "{nobody}");
     }
 }

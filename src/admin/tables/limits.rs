@@ -13,7 +13,7 @@ const COLUMNS: [&str; 9] = [
     "RATE",
     ">BURST",
     ">ADMITTED",
-    ">REFUSED",
+    ">REJECTED",
     ">ELSEWHERE",
     ">KEYS",
 ];
@@ -80,8 +80,8 @@ mod tests {
     fn limits_stand_in_columns() {
         let want = "\
 this node only (n1); use --all-nodes for the whole cluster
-RULE  COUNTS       SCOPE    ALGORITHM     RATE            BURST  ADMITTED  REFUSED  ELSEWHERE  KEYS
-web   connections  cluster  token_bucket  300 per second    600      1100      100       2200    12
+RULE  COUNTS       SCOPE    ALGORITHM     RATE            BURST  ADMITTED  REJECTED  ELSEWHERE  KEYS
+web   connections  cluster  token_bucket  300 per second    600      1100       100       2200    12
 ";
         assert_eq!(limits(&FakeNode::busy().limits, None), want);
     }
@@ -95,10 +95,10 @@ web   connections  cluster  token_bucket  300 per second    600      1100      1
         let older = &mut all.nodes[1].answer.limits[0];
         (older.rate, older.rate_text) = (10.0 / 86_400.0, String::new());
         let want = "\
-RULE  NODE     COUNTS       SCOPE    ALGORITHM     RATE            BURST  ADMITTED  REFUSED  ELSEWHERE  KEYS
-web   n1       connections  cluster  token_bucket  300 per second    600      1100      100       2200    12
-web   n2       connections  cluster  token_bucket  10 per day        600      1100      100       2200    12
-web   (total)  -            -        -             -                   -      2200      200          -     -
+RULE  NODE     COUNTS       SCOPE    ALGORITHM     RATE            BURST  ADMITTED  REJECTED  ELSEWHERE  KEYS
+web   n1       connections  cluster  token_bucket  300 per second    600      1100       100       2200    12
+web   n2       connections  cluster  token_bucket  10 per day        600      1100       100       2200    12
+web   (total)  -            -        -             -                   -      2200       200          -     -
 missing: n3? has failed
 ";
         assert_eq!(limits_of_all_nodes(&all, None), want);

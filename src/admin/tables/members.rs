@@ -9,7 +9,7 @@ use crate::admin::humanize;
 /// `tidegate members`.
 pub fn members(view: &Members, width: Width) -> String {
     if view.members.is_empty() {
-        return "this node is alone: no cluster is configured\n".to_owned();
+        return "standalone node: no cluster is configured\n".to_owned();
     }
     let own = view.members.iter().find(|member| member.own).map(|own| own.config_digest.as_str());
     let mut header = vec!["", "NAME", "ADDRESS", "STATE", ">FOR", ">RTT ms", "VERSION", "CONFIG"];
@@ -45,9 +45,8 @@ pub fn members(view: &Members, width: Width) -> String {
     }
     for (name, nodes) in names {
         let name = truncate(name, usize::MAX);
-        text += &format!(
-            "{nodes} nodes are called {name}: give each a `cluster.node_name` of its own\n"
-        );
+        text +=
+            &format!("{nodes} nodes are named {name}: give each a unique `cluster.node_name`\n");
     }
     text
 }
@@ -89,11 +88,11 @@ mod tests {
     #[test]
     fn a_duplicate_name_is_reported() {
         let mut view = FakeNode::busy().members;
-        assert!(!members(&view, None).contains("are called"));
+        assert!(!members(&view, None).contains("are named"));
         for member in &mut view.members[..2] {
             (member.name, member.duplicate_name) = ("debian".into(), true);
         }
-        let last = "2 nodes are called debian: give each a `cluster.node_name` of its own";
+        let last = "2 nodes are named debian: give each a unique `cluster.node_name`";
         assert_eq!(members(&view, None).lines().last(), Some(last));
     }
 

@@ -14,14 +14,14 @@ const JUST: Duration = Duration::from_secs(10);
 
 /// `tidegate reload`, when the configuration was taken: what changed, and what waits for a restart.
 pub fn reloaded(config: &ConfigStatus) -> String {
-    let mut text = format!("the configuration is good and runs: {}\n", digest(&config.digest));
+    let mut text = format!("the configuration is valid and in use: {}\n", digest(&config.digest));
     // A node sees a changed file by itself, and may have been quicker than the command.
     let changes = changes(config);
     if config.unchanged && !config.noticed {
         text += "nothing has changed\n";
         for change in changes.iter().filter(|_| just_changed(config)) {
             let change = truncate(change, usize::MAX);
-            text += &format!("a reload just before has taken the file: {change}\n");
+            text += &format!("already applied by a recent reload: {change}\n");
         }
     } else if changes.is_empty() && config.waits_for_restart.is_empty() {
         // Older versions do not name every change.
@@ -38,7 +38,7 @@ pub fn reloaded(config: &ConfigStatus) -> String {
     }
     if !config.waits_for_restart.is_empty() {
         let keys = config.waits_for_restart.join(", ");
-        text += &format!("what changed in {keys} waits for a restart\n");
+        text += &format!("changes to {keys} require a restart\n");
     }
     text
 }
@@ -94,7 +94,7 @@ mod tests {
             read_at: "2026-01-02T03:04:05.300Z".into(),
             ..ConfigStatus::default()
         };
-        let just = "a reload just before has taken the file: drain_delay changed\n";
+        let just = "already applied by a recent reload: drain_delay changed\n";
         assert!(reloaded(&config).ends_with(&format!("nothing has changed\n{just}")));
         config.read_at = "2026-01-02T03:05:05.300Z".into();
         assert!(reloaded(&config).ends_with("nothing has changed\n"));

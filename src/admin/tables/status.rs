@@ -19,10 +19,10 @@ pub fn status(view: &Status) -> String {
     lines.add("pid", &view.pid.to_string());
     let mut config = format!("{}, since {}", digest(&view.config.digest), view.config.loaded_at);
     if view.config.unchanged && view.config.ok {
-        config += &format!("; read again {}: nothing had changed", view.config.read_at);
+        config += &format!("; reloaded {} without changes", view.config.read_at);
     }
     if let Some(since) = &view.config.last_good {
-        config += &format!(", THE LAST GOOD ONE, of {since}");
+        config += &format!(", LAST GOOD CONFIGURATION, saved {since}");
     }
     lines.add("config", &config);
     if !view.config.differs_from.is_empty() {
@@ -32,8 +32,8 @@ pub fn status(view: &Status) -> String {
     }
     if !view.config.ok {
         let what = match view.config.last_good {
-            Some(_) => "was refused at start, so the configuration above runs:",
-            None => "has faults, so the configuration above runs on:",
+            Some(_) => "was rejected at startup, so the configuration above is in use:",
+            None => "has errors, so the configuration above stays in use:",
         };
         lines.add("config file", what);
         for fault in view.config.error.as_deref().unwrap_or_default().lines() {
@@ -43,7 +43,9 @@ pub fn status(view: &Status) -> String {
     if let Some(fault) = &view.config.not_kept {
         lines.add(
             "last good",
-            &format!("what runs is NOT KEPT for a start with a broken file: {fault}"),
+            &format!(
+                "NOT SAVED, so a restart cannot fall back to the running configuration: {fault}"
+            ),
         );
     }
     for (at, change) in changes(&view.config).iter().enumerate() {
@@ -52,13 +54,13 @@ pub fn status(view: &Status) -> String {
     }
     if !view.config.waits_for_restart.is_empty() {
         let keys = view.config.waits_for_restart.join(", ");
-        lines.add("needs restart", &format!("for what the file says of {keys}"));
+        lines.add("needs restart", &format!("to apply changes to {keys}"));
     }
     for Unserved { rule, why } in &view.unserved {
-        lines.add("NO BACKEND", &format!("of {rule} can be used, {why}"));
+        lines.add("NO BACKEND", &format!("available for {rule} ({why})"));
     }
     if let Some(faults) = &view.certificates_fault {
-        lines.add("files", "some are of no use now, so what was read of them before stays:");
+        lines.add("files", "some failed to load, so their previous versions stay in use:");
         for fault in faults.lines() {
             lines.add("", fault);
         }
@@ -72,17 +74,20 @@ pub fn status(view: &Status) -> String {
         lines.add("bans", &view.bans.to_string());
     }
     for (at, act) in view.overlay.iter().enumerate() {
-        lines.add(if at == 0 { "overlay" } else { "" }, &overlay(act));
+        lines.add(if at == 0 { "overrides" } else { "" }, &overlay(act));
     }
     if let Some(sealing) = view.tickets.sealing_s {
         let shared =
-            if view.tickets.shared { "shared by sealed gossip" } else { "this node's alone" };
+            if view.tickets.shared { "shared over encrypted gossip" } else { "local to this node" };
         let (known, sealing) = (view.tickets.secrets, humanize::seconds(sealing));
         let noun = if known == 1 { "secret" } else { "secrets" };
-        lines.add("tickets", &format!("{known} {noun}, {shared}; one seals for {sealing}"));
+        lines.add(
+            "tickets",
+            &format!("{known} {noun}, {shared}; the current one has been in use for {sealing}"),
+        );
     }
     match &view.gossip {
-        None => lines.add("gossip", "alone, no cluster is configured"),
+        None => lines.add("gossip", "standalone, no cluster is configured"),
         Some(gossip) => {
             let failed = match gossip.failed {
                 0 => String::new(),
@@ -93,7 +98,7 @@ pub fn status(view: &Status) -> String {
             let advice = if gossip.advice.is_empty() { "" } else { ": " };
             lines.add("authenticated", &format!("{sealed}{advice}{}", gossip.advice));
             if let Some(fault) = &gossip.fault {
-                lines.add("not let in", fault);
+                lines.add("join rejected", fault);
             }
             if let Some(alone) = gossip.alone.as_ref().filter(|_| gossip.fault.is_none()) {
                 lines.add("ALONE", alone);
@@ -103,7 +108,7 @@ pub fn status(view: &Status) -> String {
                 lines.add("state", &format!("{}{}", state.dir, fault.unwrap_or_default()));
             }
             if let Some(fault) = &gossip.keys_fault {
-                lines.add("keys file", &format!("{fault}; the keys in use stay"));
+                lines.add("keys file", &format!("{fault}; the previous keys stay in use"));
             }
             if let Some(cloned) = &gossip.cloned {
                 lines.add("CLONED", cloned);
@@ -116,7 +121,7 @@ pub fn status(view: &Status) -> String {
 /// An override of a backend, in a line.
 fn overlay(change: &BackendOverride) -> String {
     let weight = change.weight.map(|weight| format!(" {weight}")).unwrap_or_default();
-    let idle = change.idle.as_ref().map(|idle| format!("; does not hold: {idle}"));
+    let idle = change.idle.as_ref().map(|idle| format!("; has no effect: {idle}"));
     format!(
         "{} {}: {}{weight} (by {}, {}){}",
         change.rule,
@@ -139,7 +144,7 @@ mod tests {
         let mut act = FakeNode::busy().status.overlay[0].clone();
         (act.act, act.weight) = ("weight".into(), Some(3));
         act.idle = Some("no rule of this name here".into());
-        let want = "web 10.0.0.8:8081: weight 3 (by n2, 2026-01-02T03:04:05Z); does not hold: no rule of this name here";
+        let want = "web 10.0.0.8:8081: weight 3 (by n2, 2026-01-02T03:04:05Z); has no effect: no rule of this name here";
         assert_eq!(overlay(&act), want);
     }
 
@@ -172,16 +177,16 @@ connections    7
 workers        2
 pid            4711
 config         ab12cd34, since 2026-01-02T03:04:05Z
-config file    has faults, so the configuration above runs on:
+config file    has errors, so the configuration above stays in use:
                lb.yaml:3: a
                lb.yaml:4: b
 certificate    /etc/tidegate/server.crt (example.com) expires on 2027-01-01, in 9 days
 bans           2
-overlay        web 10.0.0.8:8081: drain (by n2, 2026-01-02T03:04:05Z)
-tickets        2 secrets, shared by sealed gossip; one seals for 1h2m
+overrides      web 10.0.0.8:8081: drain (by n2, 2026-01-02T03:04:05Z)
+tickets        2 secrets, shared over encrypted gossip; the current one has been in use for 1h2m
 gossip         10.0.0.1:9090, 2 alive
 authenticated  NO: keep it on a private network
-not let in     n7 holds the address
+join rejected  n7 holds the address
 state          /var/lib/tidegate, NOT WRITTEN: no space left
 ";
         assert_eq!(status(&view), want);
@@ -207,20 +212,19 @@ state          /var/lib/tidegate, NOT WRITTEN: no space left
         ];
         view.config.changed_keys = vec!["drain_delay".into()];
         view.config.waits_for_restart = vec!["workers".into(), "cluster.peers".into()];
-        let why = "2 drained: its clients are refused".into();
+        let why = "2 drained: clients are rejected".into();
         view.unserved = vec![Unserved { rule: "web".into(), why }];
         let want = "
 last reload    rule api added
                rule web changed (backends, rate_limit)
                drain_delay changed
-needs restart  for what the file says of workers, cluster.peers
-NO BACKEND     of web can be used, 2 drained: its clients are refused
+needs restart  to apply changes to workers, cluster.peers
+NO BACKEND     available for web (2 drained: clients are rejected)
 ";
         assert!(status(&view).contains(want), "{}", status(&view));
         (view.config.unchanged, view.config.read_at) = (true, "2026-01-02T05:00:00Z".into());
         let text = status(&view);
-        let read =
-            "since 2026-01-02T03:04:05Z; read again 2026-01-02T05:00:00Z: nothing had changed\n";
+        let read = "since 2026-01-02T03:04:05Z; reloaded 2026-01-02T05:00:00Z without changes\n";
         assert!(
             text.contains(read) && text.contains("\nlast change    rule api added\n"),
             "{text}"

@@ -170,6 +170,6 @@ mod tests {
         let three = weight("3");
         assert!(three.contains("weight: 3, keep_last: true"), "{three}");
         assert!(three.contains(r#"rule: Some("web"), route: Some("api")"#), "{three}");
-        assert!(weight("much").contains("the body is not what"));
+        assert!(weight("much").contains("invalid request body"));
     }
 }

@@ -16,9 +16,9 @@ use crate::upstream::{BackendState, PoolStatus};
 /// What unauthenticated gossip means, and the remedy, as `status` shows them.
 const OPEN: &str = "anyone who reaches the gossip port can join";
 /// The same where no other machine is in the cluster.
-const LOOPBACK: &str = "only programs of this machine can join; before others do";
-const REMEDY: &str = "`tidegate keys generate --file cluster.keys` makes the keys that seal it: copy the \
-     file to every node and name it in `cluster.keys_file`";
+const LOOPBACK: &str = "only processes on this host can join; before adding other hosts";
+const REMEDY: &str = "encrypt gossip: run `tidegate keys generate --file cluster.keys`, copy the \
+     file to every node and set `cluster.keys_file`";
 
 pub(super) fn view(node: &Node) -> api_types::Status {
     let ready = node.ready();
@@ -71,16 +71,20 @@ fn why(pools: &[PoolStatus]) -> String {
     let mut counts = BTreeMap::new();
     for backend in pools.iter().flat_map(|pool| &pool.backends) {
         let state = match backend.state {
-            _ if backend.weight == 0 => "without weight",
+            _ if backend.weight == 0 => "with weight 0",
             BackendState::Draining => "drained",
             known => known.label(),
         };
         *counts.entry(state).or_insert(0) += 1;
     }
     let counts: Vec<_> = counts.iter().map(|(state, n)| format!("{n} {state}")).collect();
-    let counts = if counts.is_empty() { "there is none".to_owned() } else { counts.join(", ") };
+    let counts = if counts.is_empty() {
+        "none configured or resolved".to_owned()
+    } else {
+        counts.join(", ")
+    };
     let panic = pools.iter().any(|pool| pool.panic);
-    let effect = if panic { "all are tried" } else { "its clients are refused" };
+    let effect = if panic { "all are tried" } else { "clients are rejected" };
     format!("{counts}: {effect}")
 }
 
@@ -118,10 +122,10 @@ fn gossip(node: &Node, cluster: &Cluster) -> api_types::GossipStatus {
         (None, _) if local => format!("{LOOPBACK}, {REMEDY}"),
         (None, _) => format!("{OPEN}; {REMEDY}"),
         (Some(_), Some(until)) => format!(
-            "plaintext of nodes without keys, and of anyone else, is accepted until {until}; take \
-             `cluster.accept_plaintext_until` out and restart when all nodes have keys"
+            "plaintext gossip from any sender is accepted until {until}; once all nodes have keys, \
+             remove `cluster.accept_plaintext_until` and restart"
         ),
-        (Some(first), None) => format!("key {first} seals"),
+        (Some(first), None) => format!("primary key {first}"),
     };
     api_types::GossipStatus {
         address: cluster.address().to_string(),
