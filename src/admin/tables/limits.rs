@@ -1,57 +1,36 @@
 //! Rate limits.
 
-use super::layout::{Table, Width};
-use super::nodes::{TOTAL, group_by_name, missing_nodes, single_node_label, sum};
+use super::layout::Width;
+use super::nodes::{CounterTable, missing_nodes, sum};
 use crate::admin::api_types::{FromNodes, Limit, Limits};
 use crate::admin::humanize;
 
-/// The columns after those that identify a row.
-const COLUMNS: [&str; 9] = [
-    "COUNTS",
-    "SCOPE",
-    "ALGORITHM",
-    "RATE",
-    ">BURST",
-    ">ADMITTED",
-    ">REJECTED",
-    ">ELSEWHERE",
-    ">KEYS",
-];
-
-const NO_LIMITS: &str = "no rate limits\n";
+const TABLE: CounterTable<Limit, 9> = CounterTable {
+    columns: [
+        "COUNTS",
+        "SCOPE",
+        "ALGORITHM",
+        "RATE",
+        ">BURST",
+        ">ADMITTED",
+        ">REJECTED",
+        ">ELSEWHERE",
+        ">KEYS",
+    ],
+    empty: "no rate limits\n",
+    name: |limit| &limit.rule,
+    cells,
+    total_cells,
+};
 
 /// `tidegate limits`.
 pub fn limits(view: &Limits, width: Width) -> String {
-    let label = single_node_label(&view.node);
-    if view.limits.is_empty() {
-        return label + NO_LIMITS;
-    }
-    let mut table = Table::new(&[&["RULE"][..], &COLUMNS].concat());
-    for limit in &view.limits {
-        table.rows.push([limit.rule.clone()].into_iter().chain(cells(limit)).collect());
-    }
-    label + &table.render(width)
+    TABLE.single_node(&view.node, &view.limits, width)
 }
 
 /// `tidegate limits --all-nodes`: one row per limit and node, and a total per limit.
 pub fn limits_of_all_nodes(all: &FromNodes<Limits>, width: Width) -> String {
-    let mut table = Table::new(&[&["RULE", "NODE"][..], &COLUMNS].concat());
-    let groups = group_by_name(all, |view| view.limits.iter().map(|one| (one.rule.clone(), one)));
-    for (name, limits) in groups {
-        let mut push = |node: &str, cells: [String; 9]| {
-            table.rows.push([name.clone(), node.to_owned()].into_iter().chain(cells).collect());
-        };
-        limits.iter().for_each(|(node, limit)| push(node, cells(limit)));
-        if limits.len() > 1 {
-            // Nodes track the same keys and debit each other's tokens, so those have no sum.
-            let admitted = humanize::count(sum(&limits, |limit| limit.admitted));
-            let refused = humanize::count(sum(&limits, |limit| limit.refused));
-            let total = ["-", "-", "-", "-", "-", &admitted, &refused, "-", "-"];
-            push(TOTAL, total.map(str::to_owned));
-        }
-    }
-    let text = if table.rows.is_empty() { NO_LIMITS.to_owned() } else { table.render(width) };
-    text + &missing_nodes(all)
+    TABLE.all_nodes(all, |view| &view.limits, width) + &missing_nodes(all)
 }
 
 fn cells(limit: &Limit) -> [String; 9] {
@@ -68,6 +47,13 @@ fn cells(limit: &Limit) -> [String; 9] {
         humanize::count(limit.spent_elsewhere),
         humanize::count(limit.keys),
     ]
+}
+
+/// Nodes track the same keys and deduct each other's tokens, so those columns have no total.
+fn total_cells(limits: &[(&str, &Limit)]) -> [String; 9] {
+    let admitted = humanize::count(sum(limits, |limit| limit.admitted));
+    let rejected = humanize::count(sum(limits, |limit| limit.refused));
+    ["-", "-", "-", "-", "-", &admitted, &rejected, "-", "-"].map(str::to_owned)
 }
 
 #[cfg(test)]

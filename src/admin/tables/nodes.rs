@@ -2,14 +2,69 @@
 
 use std::collections::HashMap;
 
-use super::layout::truncate;
+use super::layout::{Table, Width, truncate};
 use crate::admin::api_types::FromNodes;
 
 /// The NODE cell of a row that sums the rows above it.
 pub(super) const TOTAL: &str = "(total)";
 
+/// A table of counters per rule, with `N` columns after RULE and NODE.
+pub(super) struct CounterTable<Row, const N: usize> {
+    pub(super) columns: [&'static str; N],
+    /// The text that replaces a table without rows.
+    pub(super) empty: &'static str,
+    /// The RULE cell.
+    pub(super) name: fn(&Row) -> &str,
+    pub(super) cells: fn(&Row) -> [String; N],
+    /// The cells of the row that sums one rule over all nodes.
+    pub(super) total_cells: fn(&[Reported<'_, Row>]) -> [String; N],
+}
+
+impl<Row, const N: usize> CounterTable<Row, N> {
+    /// Renders the rows of one node, below a line that names the node.
+    pub(super) fn single_node(&self, node: &str, rows: &[Row], width: Width) -> String {
+        let rows = rows.iter().map(|row| line(&[(self.name)(row)], (self.cells)(row)));
+        single_node_label(node) + &self.render(&["RULE"], rows.collect(), width)
+    }
+
+    /// Renders one row per rule and node, and a total for each rule that several nodes report.
+    pub(super) fn all_nodes<View>(
+        &self,
+        all: &FromNodes<View>,
+        rows: fn(&View) -> &[Row],
+        width: Width,
+    ) -> String {
+        let groups = group_by_name(all, |view| {
+            rows(view).iter().map(|row| ((self.name)(row).to_owned(), row))
+        });
+        let mut lines = Vec::new();
+        for (name, group) in &groups {
+            for &(node, row) in group {
+                lines.push(line(&[name.as_str(), node], (self.cells)(row)));
+            }
+            if group.len() > 1 {
+                lines.push(line(&[name.as_str(), TOTAL], (self.total_cells)(group)));
+            }
+        }
+        self.render(&["RULE", "NODE"], lines, width)
+    }
+
+    fn render(&self, keys: &[&'static str], rows: Vec<Vec<String>>, width: Width) -> String {
+        if rows.is_empty() {
+            return self.empty.to_owned();
+        }
+        let mut table = Table::new(&[keys, &self.columns[..]].concat());
+        table.rows = rows;
+        table.render(width)
+    }
+}
+
+fn line<const N: usize>(keys: &[&str], cells: [String; N]) -> Vec<String> {
+    keys.iter().map(|key| (*key).to_owned()).chain(cells).collect()
+}
+
 /// The line above a table of one node's counters. `node` is empty for older versions.
-pub(super) fn single_node_label(node: &str) -> String {
+fn single_node_label(node: &str) -> String {
     let name = match node {
         "" => String::new(),
         node => format!(" ({})", truncate(node, usize::MAX)),
@@ -23,8 +78,11 @@ pub(super) fn missing_nodes<T>(all: &FromNodes<T>) -> String {
     lines.map(|line| truncate(&line, usize::MAX) + "\n").collect()
 }
 
-/// Rows with the same name, each with the node that reported it.
-pub(super) type Group<'a, Row> = (String, Vec<(&'a str, &'a Row)>);
+/// A row and the name of the node that reported it.
+pub(super) type Reported<'a, Row> = (&'a str, &'a Row);
+
+/// A name and the rows that have it.
+pub(super) type Group<'a, Row> = (String, Vec<Reported<'a, Row>>);
 
 /// Groups the named `rows` of every node by name, in order of first appearance.
 pub(super) fn group_by_name<'a, View, Row, Rows>(

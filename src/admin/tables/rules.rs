@@ -1,28 +1,22 @@
 //! Rules, with the requests of their routes.
 
-use super::layout::{Table, Width};
-use super::nodes::{TOTAL, group_by_name, missing_nodes, single_node_label, sum};
+use super::layout::Width;
+use super::nodes::{CounterTable, TOTAL, group_by_name, missing_nodes, sum};
 use super::requests::requests;
 use crate::admin::api_types::{FromNodes, Requests, Rule, Rules};
 use crate::admin::humanize;
 
-/// The columns after those that identify a row.
-const COLUMNS: [&str; 7] =
-    ["LISTEN", "~BALANCE", ">ACTIVE", ">CONNECTIONS", ">UPLOAD", ">DOWNLOAD", "BACKENDS"];
-
-const NO_RULES: &str = "no rules\n";
+const TABLE: CounterTable<Rule, 7> = CounterTable {
+    columns: ["LISTEN", "~BALANCE", ">ACTIVE", ">CONNECTIONS", ">UPLOAD", ">DOWNLOAD", "BACKENDS"],
+    empty: "no rules\n",
+    name: |rule| &rule.name,
+    cells,
+    total_cells,
+};
 
 /// `tidegate rules`.
 pub fn rules(view: &Rules, width: Width) -> String {
-    let label = single_node_label(&view.node);
-    if view.rules.is_empty() {
-        return label + NO_RULES;
-    }
-    let mut table = Table::new(&[&["RULE"][..], &COLUMNS].concat());
-    for rule in &view.rules {
-        table.rows.push([rule.name.clone()].into_iter().chain(cells(rule)).collect());
-    }
-    let mut text = label + &table.render(width);
+    let mut text = TABLE.single_node(&view.node, &view.rules, width);
     if view.rules.iter().any(|rule| rule.requests.is_some()) {
         let lines = routes(view).map(|(name, requests)| (vec![name], requests));
         text += &format!("\n{}", requests(&["ROUTE"], lines, width));
@@ -32,18 +26,7 @@ pub fn rules(view: &Rules, width: Width) -> String {
 
 /// `tidegate rules --all-nodes`: one row per rule or route and node, and a total for each.
 pub fn rules_of_all_nodes(all: &FromNodes<Rules>, width: Width) -> String {
-    let mut table = Table::new(&[&["RULE", "NODE"][..], &COLUMNS].concat());
-    let groups = group_by_name(all, |view| view.rules.iter().map(|one| (one.name.clone(), one)));
-    for (name, rules) in groups {
-        let mut push = |node: &str, cells: [String; 7]| {
-            table.rows.push([name.clone(), node.to_owned()].into_iter().chain(cells).collect());
-        };
-        rules.iter().for_each(|(node, rule)| push(node, cells(rule)));
-        if rules.len() > 1 {
-            push(TOTAL, total_cells(&rules));
-        }
-    }
-    let text = if table.rows.is_empty() { NO_RULES.to_owned() } else { table.render(width) };
+    let text = TABLE.all_nodes(all, |view| &view.rules, width);
     text + &routes_of_all_nodes(all, width) + &missing_nodes(all)
 }
 
