@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde_json::value::RawValue;
@@ -18,15 +17,12 @@ use super::commands::{Command, CommandError};
 use super::connections::AboutConnections;
 use super::event_query::EventQuery;
 use super::limited_clients::{ClientFilter, LimitedClient, LimitedClients};
-use super::node_api::{Metrics, NodeApi, RuleMetrics, Waiting};
+use super::node_api::{NodeApi, Waiting};
 use super::overview::{Overview, Plots};
 use super::shown_config::{ConfigQuery, ShownConfig};
 use super::views::View;
-use crate::cluster::ClusterMetrics;
-use crate::cluster::limits::requests::RequestCounts;
-use crate::cluster::metrics::{PermitMetrics, PushPullMetrics};
+use crate::base::metrics::Sink;
 use crate::net::tls::Certificate;
-use crate::proxy::PhaseHistogram;
 
 /// A [`NodeApi`] that returns the values of its fields.
 #[derive(Default)]
@@ -39,7 +35,6 @@ pub(crate) struct FakeNode {
     pub(crate) rules: Rules,
     pub(crate) backends: Backends,
     pub(crate) limits: Limits,
-    pub(crate) metrics: Metrics,
     pub(crate) not_ready: Vec<String>,
     pub(crate) left: AtomicU64,
     pub(crate) bans: Bans,
@@ -150,58 +145,6 @@ impl FakeNode {
                     shadow: false,
                     shared: false,
                 }],
-            },
-            metrics: Metrics {
-                rules: vec![RuleMetrics {
-                    rule: "web".into(),
-                    phases: vec![PhaseHistogram {
-                        phase: "connect",
-                        bounds: &[0.000_1, 0.001, 0.01],
-                        counts: vec![1, 2, 2, 1],
-                        sum: 0.5,
-                    }],
-                    request_phases: Vec::new(),
-                    route_times: Vec::new(),
-                    backend_times: Vec::new(),
-                    retries: vec![("ok", 4), ("failed", 1), ("no_budget", 0)],
-                    queued: 1,
-                    tracked_clients: 3,
-                }],
-                reloads: (2, 1),
-                last_good_writes: (0, 0),
-                config_loaded_at: 1.7e9,
-                accept_pauses: vec![("emfile", 3)],
-                access_log_dropped: 5,
-                overrides: vec![("ban", 2), ("drain", 1), ("backend", 0)],
-                overrides_refused: 0,
-                cluster: Some(ClusterMetrics {
-                    sent: vec![("swim", 40, 4_000), ("counters", 12, 9_000)],
-                    received: vec![("swim", 39, 3_900)],
-                    dropped: vec![("version", 2)],
-                    owned_rows: 12,
-                    owned_keys: 6,
-                    owner_failovers: 1,
-                    reports: 400,
-                    reports_resent: 2,
-                    owner_rtt: Duration::from_micros(800),
-                    probe_rtt: Duration::from_micros(250),
-                    drifted: 1,
-                    silent_ms: 100,
-                    state_writes: (3, 1),
-                    push_pulls: PushPullMetrics { called: 2, unanswered: 1, ..Default::default() },
-                    requests: RequestCounts { asked: 6, granted: 4, refused: 2, unanswered: 0 },
-                    permits: PermitMetrics {
-                        claimed: 3,
-                        booked: 5,
-                        split: 2,
-                        lent: 11,
-                        ..Default::default()
-                    },
-                    ..Default::default()
-                }),
-                permits_held: 9,
-                permits_used: 7,
-                permits_unasked: 1,
             },
             not_ready: vec![],
             left: AtomicU64::new(0),
@@ -391,8 +334,8 @@ impl NodeApi for FakeNode {
         Box::pin(async { done })
     }
 
-    fn metrics(&self) -> Metrics {
-        self.metrics.clone()
+    fn collect(&self, out: &mut dyn Sink) {
+        out.flag("tidegate_ready", "1 if the node is ready.", &[], self.ready().is_ok());
     }
 
     fn ready(&self) -> Result<(), Vec<String>> {

@@ -1,175 +1,192 @@
-//! `/metrics`: every metric of the node under its Prometheus name. The names are a contract:
-//! dashboards and alerts are written against them. No client address is ever a label.
+//! `/metrics`: encodes the samples that the node's modules report in the Prometheus text format.
 
-mod backends;
-mod cluster;
-mod limits;
-mod node;
-mod process;
-mod rules;
+use std::collections::{BTreeMap, btree_map};
 
-use std::collections::BTreeMap;
+use prometheus::proto::{
+    Bucket, Counter, Gauge, Histogram, LabelPair, Metric, MetricFamily, MetricType,
+};
+use prometheus::{Encoder, TextEncoder};
 
-use super::families::Families;
 use super::node_api::NodeApi;
 use super::process::Process;
+use crate::base::PhaseHistogram;
+use crate::base::metrics::{Labels, Sample, Sink};
 
-/// The content type of what [`render`] writes.
+/// The content type of the output of [`render`].
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// All metrics as text.
+/// Collects and encodes all metrics, sorted by name and label values.
 ///
 /// # Errors
-/// Only if the encoder refuses a family, which would be a bug here.
+/// The encoder rejected a metric, which indicates a bug.
 pub fn render(api: &dyn NodeApi) -> Result<Vec<u8>, prometheus::Error> {
-    let mut out = Families::default();
-    let metrics = api.metrics();
-    node::add(&mut out, &api.status(), &metrics);
-    rules::add(&mut out, &api.rules().rules, &metrics);
-    backends::add(&mut out, &api.backends().backends);
-    limits::add(&mut out, &api.limits().limits);
-    cluster::add_members(&mut out, &api.members().members);
-    if let Some(cluster) = &metrics.cluster {
-        cluster::add_gossip(&mut out, cluster, &metrics);
+    let mut scrape = Scrape::default();
+    api.collect(&mut scrape);
+    Process::read().collect(&mut scrape);
+    scrape.encode()
+}
+
+/// The samples of one scrape, by metric name.
+#[derive(Default)]
+struct Scrape(BTreeMap<&'static str, Family>);
+
+struct Family {
+    help: &'static str,
+    kind: MetricType,
+    label_names: Vec<&'static str>,
+    /// Keyed by label values, because a duplicate series would make Prometheus reject the scrape.
+    series: BTreeMap<Vec<String>, Value>,
+}
+
+enum Value {
+    Number(f64),
+    Histogram(Histogram),
+}
+
+impl Sink for Scrape {
+    fn record(&mut self, name: &'static str, help: &'static str, labels: Labels, sample: Sample) {
+        let (kind, value) = match sample {
+            Sample::Counter(value) => (MetricType::COUNTER, Value::Number(value as f64)),
+            Sample::FloatCounter(value) => (MetricType::COUNTER, Value::Number(value)),
+            Sample::Gauge(value) => (MetricType::GAUGE, Value::Number(value)),
+            Sample::Flag(value) => (MetricType::GAUGE, Value::Number(u8::from(value).into())),
+            Sample::Histogram(value) => {
+                (MetricType::HISTOGRAM, Value::Histogram(cumulative(value)))
+            }
+        };
+        let label_names = labels.iter().map(|(name, _)| *name);
+        let family = self.0.entry(name).or_insert_with(|| Family {
+            help,
+            kind,
+            label_names: label_names.clone().collect(),
+            series: BTreeMap::new(),
+        });
+        debug_assert!(
+            family.kind == kind && label_names.eq(family.label_names.iter().copied()),
+            "{name} is reported with different types or label names"
+        );
+        match family.series.entry(labels.iter().map(|(_, value)| (*value).to_owned()).collect()) {
+            btree_map::Entry::Vacant(entry) => {
+                entry.insert(value);
+            }
+            btree_map::Entry::Occupied(entry) => {
+                if let (Value::Number(old), Value::Number(new)) = (entry.into_mut(), value) {
+                    let is_flag = matches!(sample, Sample::Flag(_));
+                    *old = if is_flag { old.max(new) } else { *old + new };
+                }
+            }
+        }
     }
-    process::add(&mut out, Process::read());
-    out.render()
 }
 
-fn labelled(counts: &[(&'static str, u64)]) -> impl Iterator<Item = (Vec<String>, f64)> {
-    counts.iter().map(|(label, count)| (vec![(*label).to_owned()], *count as f64))
+impl Scrape {
+    fn encode(self) -> Result<Vec<u8>, prometheus::Error> {
+        let mut text = Vec::with_capacity(16 * 1024);
+        for (name, family) in self.0 {
+            TextEncoder::new().encode(&[family.into_proto(name)], &mut text)?;
+        }
+        Ok(text)
+    }
 }
 
-/// `counts`, and those of `faults` that have not come yet as zero: Prometheus sees a counter grow only from what it had before, and misses
-/// the first faults of one that begins with them.
-fn from_zero(counts: &BTreeMap<String, u64>, faults: &[&str]) -> BTreeMap<String, f64> {
-    let none = faults.iter().map(|fault| ((*fault).to_owned(), 0.0));
-    none.chain(counts.iter().map(|(kind, count)| (kind.clone(), *count as f64))).collect()
+impl Family {
+    fn into_proto(self, name: &str) -> MetricFamily {
+        let metrics = self.series.into_iter().map(|(label_values, value)| {
+            let labels = self.label_names.iter().zip(label_values).map(|(name, value)| {
+                let mut pair = LabelPair::default();
+                pair.set_name((*name).to_owned());
+                pair.set_value(value);
+                pair
+            });
+            let mut metric = Metric::from_label(labels.collect());
+            match value {
+                Value::Number(value) if self.kind == MetricType::COUNTER => {
+                    let mut counter = Counter::default();
+                    counter.set_value(value);
+                    metric.set_counter(counter);
+                }
+                Value::Number(value) => {
+                    let mut gauge = Gauge::default();
+                    gauge.set_value(value);
+                    metric.set_gauge(gauge);
+                }
+                Value::Histogram(histogram) => metric.set_histogram(histogram),
+            }
+            metric
+        });
+        let mut family = MetricFamily::default();
+        family.set_name(name.to_owned());
+        family.set_help(self.help.to_owned());
+        family.set_field_type(self.kind);
+        family.set_metric(metrics.collect());
+        family
+    }
 }
 
-fn flag(on: bool) -> f64 {
-    f64::from(u8::from(on))
+/// Converts counts per bucket to cumulative counts. The encoder adds the `+Inf` bucket.
+fn cumulative(source: &PhaseHistogram) -> Histogram {
+    let mut total = 0;
+    let buckets = source.bounds.iter().zip(&source.counts).map(|(bound, count)| {
+        total += count;
+        let mut bucket = Bucket::default();
+        bucket.set_upper_bound(*bound);
+        bucket.set_cumulative_count(total);
+        bucket
+    });
+    let mut histogram = Histogram::default();
+    histogram.set_bucket(buckets.collect());
+    histogram.set_sample_count(source.counts.iter().sum());
+    histogram.set_sample_sum(source.sum);
+    histogram
 }
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write;
-    use std::process::{Command, Stdio};
-
-    use super::super::api_types;
-    use super::super::fake::FakeNode;
     use super::*;
 
-    fn text(fake: &FakeNode) -> String {
-        String::from_utf8(render(fake).unwrap()).unwrap()
+    fn encoded(collect: impl FnOnce(&mut Scrape)) -> String {
+        let mut scrape = Scrape::default();
+        collect(&mut scrape);
+        String::from_utf8(scrape.encode().unwrap()).unwrap()
     }
 
     #[test]
-    fn every_promised_name_is_there_with_its_labels() {
-        let text = text(&FakeNode::busy());
-        for line in [
-            r#"tidegate_connections_total{rule="web"} 1200"#,
-            r#"tidegate_connections_active{rule="web"} 7"#,
-            r#"tidegate_http2_connections_active{rule="web"} 3"#,
-            r#"tidegate_sessions_total{rule="web",reason="done"} 1180"#,
-            r#"tidegate_bytes_total{rule="web",direction="upload"} 10485760"#,
-            r#"tidegate_session_phase_seconds_bucket{rule="web",phase="connect",le="0.001"} 3"#,
-            r#"tidegate_session_phase_seconds_count{rule="web",phase="connect"} 6"#,
-            r#"tidegate_backend_up{rule="web",backend="10.0.0.7:8081"} 1"#,
-            r#"tidegate_backend_up{rule="web",backend="10.0.0.8:8081"} 0"#,
-            r#"tidegate_backend_connect_failures_total{rule="web",backend="10.0.0.8:8081"} 4"#,
-            r#"tidegate_limit_admitted_total{rule="web"} 1100"#,
-            r#"tidegate_limit_refused_total{rule="web"} 100"#,
-            r#"tidegate_limit_keys{rule="web"} 12"#,
-            r#"tidegate_limit_untracked_total{rule="web"} 0"#,
-            r#"tidegate_members{state="alive"} 2"#,
-            r#"tidegate_members{state="failed"} 1"#,
-            "tidegate_gossip_rtt_seconds 0.00025",
-            "tidegate_config_drift 1",
-            "tidegate_config_ok 1",
-            r#"tidegate_config_reloads_total{result="refused"} 1"#,
-            r#"tidegate_gossip_datagrams_total{direction="sent",type="swim"} 40"#,
-            r#"tidegate_gossip_bytes_total{direction="received",type="swim"} 3900"#,
-            r#"tidegate_gossip_dropped_total{reason="version"} 2"#,
-            "tidegate_gossip_authenticated 0",
-            "tidegate_gossip_alone 0",
-            r#"tidegate_asks_total{result="refused"} 2"#,
-            r#"tidegate_permits{state="used"} 7"#,
-            r#"tidegate_permits{state="free"} 2"#,
-            r#"tidegate_lease_keys{role="booked"} 5"#,
-            r#"tidegate_leases_total{event="lent"} 11"#,
-            "tidegate_permits_unasked_total 1",
-            r#"tidegate_state_writes_total{result="failed"} 1"#,
-            r#"tidegate_gossip_syncs_total{role="caller",result="done"} 2"#,
-            r#"tidegate_accept_pauses_total{cause="emfile"} 3"#,
-            "tidegate_access_log_dropped_total 5",
-            r#"tidegate_acts{kind="ban"} 2"#,
-            "tidegate_acts_refused_total 0",
-            r#"tidegate_build_info{version="0.1.0"} 1"#,
-        ] {
-            assert!(text.lines().any(|have| have == line), "missing `{line}` in\n{text}");
-        }
-        assert!(text.contains("process_open_fds "));
+    fn samples_are_grouped_by_metric_and_duplicates_are_summed() {
+        let text = encoded(|out| {
+            out.counter("a_total", "A.", &[("rule", "web")], 1);
+            out.gauge("b", "B.", &[], 0.5);
+            out.counter("a_total", "A.", &[("rule", "api")], 0);
+            out.counter("a_total", "A.", &[("rule", "web")], 2);
+        });
+        let expected = "# HELP a_total A.\n# TYPE a_total counter\n\
+                        a_total{rule=\"api\"} 0\na_total{rule=\"web\"} 3\n\
+                        # HELP b B.\n# TYPE b gauge\nb 0.5\n";
+        assert_eq!(text, expected);
     }
 
     #[test]
-    fn a_node_alone_and_idle_still_shows_what_alerts_need() {
-        let text = text(&FakeNode::default());
-        assert!(text.contains("tidegate_members{state=\"failed\"} 0\n"));
-        assert!(text.contains("tidegate_config_drift 0\n"));
-        assert!(!text.contains("tidegate_gossip_"));
+    fn a_duplicate_flag_is_set_if_any_sample_is_set() {
+        let text = encoded(|out| {
+            for is_up in [false, true, true, false] {
+                out.flag("up", "Up.", &[("backend", "10.0.0.8:80")], is_up);
+            }
+        });
+        assert_eq!(text, "# HELP up Up.\n# TYPE up gauge\nup{backend=\"10.0.0.8:80\"} 1\n");
     }
 
     #[test]
-    fn faults_count_from_zero_so_that_the_first_ones_are_seen() {
-        let mut fake = FakeNode::busy();
-        for rule in &mut fake.rules.rules {
-            rule.outcomes.clear();
-            let requests = api_types::Requests::default();
-            rule.routes =
-                vec![api_types::Route { name: "api".into(), requests, groups: BTreeMap::new() }];
-        }
-        for backend in &mut fake.backends.backends {
-            backend.requests = Some(api_types::Requests::default());
-        }
-        let text = text(&fake);
-        for line in [
-            r#"tidegate_sessions_total{rule="web",reason="no_local_port"} 0"#,
-            r#"tidegate_requests_total{rule="web",route="api",code="5xx"} 0"#,
-            r#"tidegate_backend_requests_total{rule="web",backend="10.0.0.7:8081",code="5xx"} 0"#,
-        ] {
-            assert!(text.lines().any(|have| have == line), "missing `{line}` in\n{text}");
-        }
-        assert!(!text.contains(r#"reason="ok""#), "what is no fault may come when it does");
+    fn histogram_buckets_are_cumulative_and_end_at_infinity() {
+        let histogram =
+            PhaseHistogram { phase: "", bounds: &[0.1, 1.0], counts: vec![1, 2, 3], sum: 9.5 };
+        let text = encoded(|out| out.histogram("h_seconds", "H.", &[], &histogram));
+        let expected = "h_seconds_bucket{le=\"0.1\"} 1\nh_seconds_bucket{le=\"1\"} 3\n\
+                        h_seconds_bucket{le=\"+Inf\"} 6\nh_seconds_sum 9.5\nh_seconds_count 6\n";
+        assert!(text.ends_with(expected), "{text}");
     }
 
     #[test]
-    fn one_address_under_two_names_is_shown_once() {
-        let mut fake = FakeNode::busy();
-        let twin = fake.backends.backends[1].clone();
-        fake.backends.backends.push(api_types::Backend { state: "up".into(), ..twin });
-        let text = text(&fake);
-        let series: Vec<_> =
-            text.lines().filter(|line| line.starts_with("tidegate_backend_up{")).collect();
-        assert_eq!(series.len(), 2, "{series:?}");
-        assert!(text.contains("tidegate_backend_up{rule=\"web\",backend=\"10.0.0.8:8081\"} 1"));
-    }
-
-    #[test]
-    fn promtool_finds_no_fault() {
-        let child = Command::new("promtool")
-            .args(["check", "metrics"])
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn();
-        let Ok(mut child) = child else {
-            println!("skipped: promtool is not installed (Debian: prometheus)");
-            return;
-        };
-        child.stdin.take().unwrap().write_all(text(&FakeNode::busy()).as_bytes()).unwrap();
-        let output = child.wait_with_output().unwrap();
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success() && said.is_empty(), "{said}");
+    fn label_values_are_escaped() {
+        let text = encoded(|out| out.gauge("g", "G.", &[("rule", "a\"} 1\nb{x=\"\\")], 1.0));
+        assert!(text.ends_with("g{rule=\"a\\\"} 1\\nb{x=\\\"\\\\\"} 1\n"), "{text}");
     }
 }

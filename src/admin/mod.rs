@@ -12,7 +12,6 @@ pub mod commands;
 pub mod connections;
 pub mod event_query;
 mod event_stream;
-pub mod families;
 pub mod guard;
 pub mod humanize;
 pub mod limited_clients;
@@ -35,6 +34,6 @@ mod fake;
 
 pub use client::{Client, ClientError, Target, TargetError};
 pub use guard::Guard;
-pub use node_api::{Metrics, NodeApi};
+pub use node_api::NodeApi;
 pub use server::{ServerPlan, serve, serve_readiness};
 pub use views::View;

@@ -14,9 +14,8 @@ use super::limited_clients::{ClientFilter, LimitedClients};
 use super::overview::{Overview, Plots};
 use super::shown_config::{ConfigQuery, ShownConfig};
 use super::views::View;
-use crate::cluster::ClusterMetrics;
+use crate::base::metrics::Sink;
 use crate::net::tls::Certificate;
-use crate::proxy::PhaseHistogram;
 
 /// What is said of a node that is no more.
 pub const STOPPED: &str = "this node has stopped";
@@ -89,8 +88,8 @@ pub trait NodeApi: Send + Sync {
     /// # Errors
     /// Why it was not carried out.
     fn run_command(&self, command: Command) -> Waiting<'_, Result<String, CommandError>>;
-    /// What `/metrics` adds to the views above.
-    fn metrics(&self) -> Metrics;
+    /// Reports all metrics of the node.
+    fn collect(&self, out: &mut dyn Sink);
     /// `Err` with the reasons when `/readyz` should fail.
     fn ready(&self) -> Result<(), Vec<String>>;
     /// Opens the access log anew and has the configuration read again; returns the number of the
@@ -107,55 +106,4 @@ pub trait NodeApi: Send + Sync {
     }
     /// Makes the node leave the cluster and stop, as SIGTERM does.
     fn leave(&self);
-}
-
-/// Metrics that no JSON type shows. Counters are since start. Where a module below has a type for
-/// its metrics, it is here as it is: a new metric is a field there and a line in `metrics/`.
-#[derive(Clone, Debug, Default)]
-pub struct Metrics {
-    /// Per rule.
-    pub rules: Vec<RuleMetrics>,
-    /// Reloads of the configuration that were applied, and that were refused.
-    pub reloads: (u64, u64),
-    /// Writes of the last good configuration: good ones, and those that failed.
-    pub last_good_writes: (u64, u64),
-    /// Unix seconds of the running configuration.
-    pub config_loaded_at: f64,
-    /// Pauses of accept loops, by cause (`emfile`, …).
-    pub accept_pauses: Vec<(&'static str, u64)>,
-    /// Access log lines dropped because the writer could not keep up.
-    pub access_log_dropped: u64,
-    /// Overrides in force, by kind (`ban`, `drain`, `backend`).
-    pub overrides: Vec<(&'static str, u64)>,
-    /// Overrides that found no room.
-    pub overrides_refused: u64,
-    /// The cluster; `None`: this node is in none.
-    pub cluster: Option<ClusterMetrics>,
-    /// Permits of caps over the cluster that this node holds.
-    pub permits_held: u64,
-    /// Of them, in use.
-    pub permits_used: u64,
-    /// Connections let in without a permit, because no owner answered.
-    pub permits_unasked: u64,
-}
-
-/// Metrics of one rule.
-#[derive(Clone, Debug, Default)]
-pub struct RuleMetrics {
-    /// The rule's name.
-    pub rule: String,
-    /// How long sessions spent in each phase.
-    pub phases: Vec<PhaseHistogram>,
-    /// How long requests spent in each phase, where the rule reads them.
-    pub request_phases: Vec<PhaseHistogram>,
-    /// How long the requests of each route took, of those that had any.
-    pub route_times: Vec<(String, PhaseHistogram)>,
-    /// How long answers took to begin, by pool and backend.
-    pub backend_times: Vec<([String; 2], PhaseHistogram)>,
-    /// Retries by what they have come to, where the rule reads requests.
-    pub retries: Vec<(&'static str, u64)>,
-    /// Connections waiting for a full backend.
-    pub queued: u64,
-    /// Clients with a connection cap or bandwidth state.
-    pub tracked_clients: u64,
 }

@@ -2,6 +2,8 @@
 
 use std::fs;
 
+use crate::base::metrics::{Sample, Sink};
+
 /// Clock ticks per second in `/proc/*/stat`: fixed by the kernel's interface on every platform we
 /// build for.
 const TICKS: f64 = 100.0;
@@ -49,6 +51,29 @@ impl Process {
             max_fds: read("/proc/self/limits").lines().find_map(|line| {
                 line.strip_prefix("Max open files")?.split_whitespace().next()?.parse().ok()
             }),
+        }
+    }
+
+    /// Reports the standard Prometheus process metrics.
+    pub fn collect(&self, out: &mut dyn Sink) {
+        if let Some(seconds) = self.cpu_seconds {
+            let help = "User and system CPU time, in seconds.";
+            out.record("process_cpu_seconds_total", help, &[], Sample::FloatCounter(seconds));
+        }
+        if let Some(time) = self.start_time {
+            let help = "Unix time at which the process started.";
+            out.gauge("process_start_time_seconds", help, &[], time);
+        }
+        for (name, help, value) in [
+            ("process_resident_memory_bytes", "Resident memory size.", self.resident_bytes),
+            ("process_virtual_memory_bytes", "Virtual memory size.", self.virtual_bytes),
+            ("process_threads", "Number of threads.", self.threads),
+            ("process_open_fds", "Open file descriptors.", self.open_fds),
+            ("process_max_fds", "File descriptor limit.", self.max_fds),
+        ] {
+            if let Some(value) = value {
+                out.gauge(name, help, &[], value as f64);
+            }
         }
     }
 }

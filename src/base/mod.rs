@@ -13,6 +13,8 @@ pub mod hex;
 mod histogram;
 pub mod id;
 pub mod identity;
+#[doc(hidden)]
+pub mod metrics;
 pub mod ratio;
 #[doc(hidden)]
 pub mod redact;

@@ -18,6 +18,7 @@ mod advertise;
 mod agent;
 pub mod backends;
 pub mod calls;
+mod collect;
 mod deps;
 pub mod handle;
 mod interfaces;

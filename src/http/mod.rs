@@ -32,6 +32,7 @@ pub mod head;
 pub mod hops;
 mod latency;
 pub mod message;
+mod metrics;
 pub mod overrides;
 pub mod partial;
 pub mod path;

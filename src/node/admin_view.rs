@@ -4,7 +4,6 @@ mod backends;
 mod bans;
 mod limits;
 mod members;
-mod metrics;
 mod requests;
 mod rules;
 mod status;
@@ -19,10 +18,11 @@ use crate::admin::commands::{Command, CommandError};
 use crate::admin::connections::AboutConnections;
 use crate::admin::event_query::EventQuery;
 use crate::admin::limited_clients::{ClientFilter, LimitedClients};
-use crate::admin::node_api::{Metrics, NodeApi, STOPPED, Waiting};
+use crate::admin::node_api::{NodeApi, STOPPED, Waiting};
 use crate::admin::overview::{Overview, Plots};
 use crate::admin::shown_config::{ConfigQuery, ShownConfig};
 use crate::admin::{View, api_types};
+use crate::base::metrics::Sink;
 use crate::net::tls::Certificate;
 
 /// A node as admin sees it. Weak: the admin listener must not keep its node alive.
@@ -146,8 +146,8 @@ impl NodeApi for AdminView {
         })
     }
 
-    fn metrics(&self) -> Metrics {
-        self.read(metrics::read)
+    fn collect(&self, out: &mut dyn Sink) {
+        self.read(|node| node.collect(out));
     }
 
     fn ready(&self) -> Result<(), Vec<String>> {

@@ -37,6 +37,7 @@ mod limited_clients;
 mod links;
 mod listeners;
 mod logging;
+mod metrics;
 mod overlay;
 mod overrides;
 mod overview;

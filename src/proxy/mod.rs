@@ -22,6 +22,7 @@ pub mod http;
 pub mod http_plan;
 mod listener;
 mod live_connection;
+mod metrics;
 mod outcome;
 pub mod plan;
 mod refusal;

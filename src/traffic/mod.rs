@@ -18,6 +18,7 @@ mod caps;
 mod client_key;
 #[doc(hidden)]
 pub mod limiter;
+mod metrics;
 pub mod refusals;
 mod renamed;
 #[doc(hidden)]

@@ -37,6 +37,7 @@ mod inner;
 mod keeper;
 mod kept;
 mod measuring;
+mod metrics;
 pub mod plan;
 mod pool;
 mod private;

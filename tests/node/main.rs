@@ -17,6 +17,7 @@ mod grpc_peers;
 mod hello;
 mod keys;
 mod limited_clients;
+mod metrics;
 mod overrides;
 mod pages;
 mod reload;

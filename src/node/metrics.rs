@@ -1,0 +1,88 @@
+//! Metrics of the node itself: its configuration, overrides, certificates and session tickets.
+
+use super::instance::Node;
+use crate::base::metrics::Sink;
+use crate::base::time;
+use crate::cluster::Cluster;
+
+impl Node {
+    /// Reports the metrics of the node and of all modules that it runs.
+    pub(super) fn collect(&self, out: &mut dyn Sink) {
+        let help = "Version of the binary. The value is always 1.";
+        out.gauge("tidegate_build_info", help, &[("version", env!("CARGO_PKG_VERSION"))], 1.0);
+        let uptime = (time::now() - self.started).as_secs_f64();
+        out.gauge("tidegate_uptime_seconds", "Time since the node started.", &[], uptime);
+        out.flag("tidegate_ready", "1 if /readyz returns 200.", &[], self.ready().is_ok());
+        configuration(self, out);
+        overrides(self, out);
+        tls(self, out);
+
+        self.workers.collect(out);
+        self.snapshot.current().collect(out);
+        match &self.cluster {
+            Some(cluster) => {
+                cluster.collect(out);
+                self.rule_deps.permits.collect(out);
+            }
+            None => Cluster::collect_standalone(out),
+        }
+    }
+}
+
+fn configuration(node: &Node, out: &mut dyn Sink) {
+    let reloads = &node.reload_status;
+    let help = "1 if the last configuration read was valid, 0 while an older one stays in use.";
+    out.flag("tidegate_config_ok", help, &[], reloads.status().ok);
+    let help = "Unix time at which the running configuration was loaded.";
+    out.gauge("tidegate_config_loaded_timestamp_seconds", help, &[], reloads.loaded_at());
+    let help = "Configuration reloads by result: taken (applied) or refused (rejected).";
+    let (applied, rejected) = reloads.reloads();
+    for (result, count) in [("taken", applied), ("refused", rejected)] {
+        out.counter("tidegate_config_reloads_total", help, &[("result", result)], count);
+    }
+    let help = "Writes of the state file and the last good configuration, by result: written or \
+                failed.";
+    let state = node.cluster.as_ref().map_or((0, 0), |cluster| cluster.metrics().state_writes);
+    let last_good = node.last_good_writes.counts();
+    for (result, count) in [("written", state.0 + last_good.0), ("failed", state.1 + last_good.1)] {
+        out.counter("tidegate_state_writes_total", help, &[("result", result)], count);
+    }
+}
+
+fn overrides(node: &Node, out: &mut dyn Sink) {
+    let help = "Active overrides by kind: ban, drain or backend.";
+    for (kind, count) in node.override_counts() {
+        out.gauge("tidegate_acts", help, &[("kind", kind)], count as f64);
+    }
+    let help = "Overrides rejected because this node's table was full.";
+    let rejected = node.overrides.with_store(|store| store.refused());
+    out.counter("tidegate_acts_refused_total", help, &[], rejected);
+}
+
+fn tls(node: &Node, out: &mut dyn Sink) {
+    let help = "1 if the TLS, htpasswd and admin token files on disk are in use, 0 while an older \
+                version of any of them stays in use.";
+    let is_current = node.certificates_fault.lock().is_none();
+    out.flag("tidegate_certificates_ok", help, &[], is_current);
+    let help = "Unix time at which a certificate, CA, CRL or OCSP response in use expires.";
+    for item in node.plan().expiring() {
+        let file = item.file.display().to_string();
+        let labels = &[
+            ("kind", item.kind.label()),
+            ("file", file.as_str()),
+            ("name", item.name.as_str()),
+            ("serial", item.serial.as_str()),
+        ];
+        let expires = item.until_ms as f64 / 1000.0;
+        out.gauge("tidegate_certificate_expiry_timestamp_seconds", help, labels, expires);
+    }
+
+    let tickets = node.rule_deps.tickets.current();
+    let help = "Session ticket secrets that this node holds.";
+    out.gauge("tidegate_ticket_secrets", help, &[], tickets.secrets.len() as f64);
+    let help = "Time for which the current secret has been encrypting session tickets.";
+    let age_ms = tickets.sealing.map_or(0, |_| time::unix_ms().saturating_sub(tickets.since_ms));
+    out.gauge("tidegate_ticket_sealing_age_seconds", help, &[], age_ms as f64 / 1000.0);
+    let help = "1 if session ticket secrets are shared over encrypted gossip.";
+    out.flag("tidegate_tickets_shared", help, &[], tickets.shared);
+}
