@@ -1,6 +1,6 @@
 //! The types of the JSON API, by view. Clients rely on the names of fields: fields may only be added.
 
-mod answers;
+mod all_nodes;
 mod backends;
 mod events;
 mod limits;
@@ -11,7 +11,7 @@ mod requests;
 mod rules;
 mod status;
 
-pub use answers::{FromNodes, NodeAnswer, NodeMissing};
+pub use all_nodes::{FromNodes, NodeAnswer, NodeMissing};
 pub use backends::{Backend, Backends, Circuit, Opinion};
 pub use events::{Event, Events};
 pub use limits::{Limit, Limits};

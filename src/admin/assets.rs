@@ -18,7 +18,7 @@ pub(super) fn find(path: &str) -> Option<(&'static str, &'static str)> {
         "manual.css" => (STYLE, include_str!("manual/manual.css")),
         "manual.js" => (SCRIPT, include_str!("manual/manual.js")),
         "main.js" => (SCRIPT, include_str!("dashboard/main.js")),
-        "acts.js" => (SCRIPT, include_str!("dashboard/acts.js")),
+        "actions.js" => (SCRIPT, include_str!("dashboard/actions.js")),
         "backends.js" => (SCRIPT, include_str!("dashboard/backends.js")),
         "chart.js" => (SCRIPT, include_str!("dashboard/chart.js")),
         "detail.js" => (SCRIPT, include_str!("dashboard/detail.js")),
@@ -34,7 +34,7 @@ pub(super) fn find(path: &str) -> Option<(&'static str, &'static str)> {
         "sign-in.js" => (SCRIPT, include_str!("dashboard/sign-in.js")),
         "stream.js" => (SCRIPT, include_str!("dashboard/stream.js")),
         "traffic.css" => ("text/css; charset=utf-8", include_str!("dashboard/traffic.css")),
-        "words.js" => (SCRIPT, include_str!("dashboard/words.js")),
+        "format.js" => (SCRIPT, include_str!("dashboard/format.js")),
         _ => return None,
     })
 }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::answers::NodeMissing;
+use super::all_nodes::NodeMissing;
 
 /// `GET /api/v1/events`: what happened in the whole cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,10 +1,10 @@
 // Backends, grouped by the pool (rule or route) that uses them.
 
-import * as actions from "./acts.js";
+import * as actions from "./actions.js";
 import { h, keep, set, table, text, worstFirst } from "./dom.js";
 import { statusColumn } from "./statuses.js";
 import { active, errorsCell } from "./traffic.js";
-import { ago, ms, natural, perSecond, shortList } from "./words.js";
+import { ago, ms, natural, perSecond, shortList } from "./format.js";
 
 const MAX_DOTS = 60;
 

@@ -2,7 +2,7 @@
 
 import { h, set } from "./dom.js";
 import { canvas, drawLines, isEmpty, peak, roundUp } from "./plot.js";
-import { timeOfDay } from "./words.js";
+import { timeOfDay } from "./format.js";
 
 const MINUTE_MS = 60_000;
 /** A time label closer to an edge than this share of the width would be cut off. */

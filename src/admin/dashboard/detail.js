@@ -1,6 +1,6 @@
 // The detail view of one rule or route, at `#rule=NAME` or `#rule=NAME&route=NAME`.
 
-import { ownerOf } from "./acts.js";
+import { ownerOf } from "./actions.js";
 import { backendColumns, backendLevel, markDuplicates } from "./backends.js";
 import { chart } from "./chart.js";
 import { h, set, table, text, worstFirst } from "./dom.js";
@@ -9,7 +9,7 @@ import { limitColumns, limitKey, limitLevel, limitRows } from "./limits.js";
 import { settingCards, summarize } from "./settings.js";
 import { CLASSES, statusColumn } from "./statuses.js";
 import { active, detailLink, drawTotals, errorsColumn, nameCell, rateColumn, routeLabel, ruleLevel } from "./traffic.js";
-import { bits, ms, perSecond } from "./words.js";
+import { bits, ms, perSecond } from "./format.js";
 
 const RETRY_MS = 5000;
 

@@ -1,7 +1,7 @@
 // The event list. Nodes log a backend event for every pool that has the backend, and the page shows it once.
 
 import { text } from "./dom.js";
-import { moment, shortList } from "./words.js";
+import { moment, shortList } from "./format.js";
 
 /** Pools check a backend independently, so their events for one failure can be several check intervals apart. */
 const SAME_INCIDENT_MS = 30_000;

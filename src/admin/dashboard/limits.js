@@ -1,8 +1,8 @@
 // Rate limits and the clients that they reject.
 
-import * as actions from "./acts.js";
+import * as actions from "./actions.js";
 import { h, keep, set, text } from "./dom.js";
-import { number, perSecond } from "./words.js";
+import { number, perSecond } from "./format.js";
 
 export const limitLevel = (limit) => (limit.refused > 0 ? "warn" : "");
 export const limitKey = (limit) => `${limit.rule}\n${limit.counts}\n${limit.allowed}\n${limit.burst}`;

@@ -1,12 +1,12 @@
 // Entry point: subscribes to the node's overview stream, keeps the latest state and draws it.
 
 import { h, keep, set } from "./dom.js";
-import { about, allowed, ban, reload } from "./acts.js";
+import { about, allowed, ban, reload } from "./actions.js";
 import { drawDetail, selection } from "./detail.js";
 import { extend } from "./history.js";
 import { draw, drawNavigation } from "./sections.js";
 import { listen } from "./stream.js";
-import { ago, setClock, shortList, span } from "./words.js";
+import { ago, setClock, shortList, span } from "./format.js";
 
 /** The node sends an update every second. After this many seconds without one, the data is stale. */
 const SILENT_S = 5;

@@ -1,13 +1,13 @@
 // The sections of the overview.
 
-import * as actions from "./acts.js";
+import * as actions from "./actions.js";
 import { backendLevel, drawBackends } from "./backends.js";
 import { h, keep, manual, set, table, text, worstFirst } from "./dom.js";
 import { eventColumns, mergeBackendEvents } from "./events.js";
 import { seriesOf } from "./history.js";
 import { limitColumns, limitKey, limitLevel, limitRows } from "./limits.js";
 import { drawTotals, errorsCell, ruleColumns, ruleLevel } from "./traffic.js";
-import { ago, moment, ms, number, perSecond, until } from "./words.js";
+import { ago, moment, ms, number, perSecond, until } from "./format.js";
 
 const MAX_EVENTS = 50;
 /** The number of rules and limits that are shown until the user expands the list. */

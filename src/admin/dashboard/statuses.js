@@ -1,7 +1,7 @@
 // HTTP responses by status class.
 
 import { h, set } from "./dom.js";
-import { percent, perSecond } from "./words.js";
+import { percent, perSecond } from "./format.js";
 
 export const CLASSES = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 

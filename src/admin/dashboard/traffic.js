@@ -3,7 +3,7 @@
 import { h, keep, set, text } from "./dom.js";
 import { peak, sparkline } from "./plot.js";
 import { CLASSES, statusColumn } from "./statuses.js";
-import { bits, ms, number, perSecond } from "./words.js";
+import { bits, ms, number, perSecond } from "./format.js";
 
 const SPECIAL_ROUTES = new Map([["", "(default backends)"], ["#none", "(no matching route)"]]);
 

@@ -1,7 +1,7 @@
 // Operator actions. Each asks for confirmation, and asks again if it would cut off clients.
 
 import { h, set } from "./dom.js";
-import { list, plural } from "./words.js";
+import { list, plural } from "./format.js";
 
 let state = { read_only: "not connected" };
 
