@@ -1,5 +1,5 @@
-//! A small balancer: clients are known by their certificates, or by their addresses, and short rules
-//! say who may use what.
+//! A small load balancer. It identifies clients by certificate or by address, and authorization
+//! rules decide which backends each client may use.
 //!
 //! ```sh
 //! cargo run --example balancer -- 127.0.0.1:8000 127.0.0.1:9001 127.0.0.1:9002
@@ -25,13 +25,13 @@ use tidegate::traffic::{Authorization, AuthorizationPlan, Destination, Permissio
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
-/// A client that says nothing is not waited for.
-const HANDSHAKE: Duration = Duration::from_secs(10);
+/// Disconnects clients that do not complete the TLS handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-type Fault = Box<dyn Error + Send + Sync>;
+type BoxError = Box<dyn Error + Send + Sync>;
 
-/// What all connections share.
-struct Program {
+/// State shared by all connections.
+struct Server {
     balancer: Balancer,
     backends: Vec<SocketAddr>,
     authorization: Authorization,
@@ -39,7 +39,7 @@ struct Program {
 }
 
 #[tokio::main]
-async fn main() -> Result<(), Fault> {
+async fn main() -> Result<(), BoxError> {
     let mut arguments = std::env::args().skip(1);
     let listen = arguments.next().ok_or("usage: LISTEN BACKEND… [--certs DIR] [RULE…]")?;
     let (mut backends, mut rules, mut terminator) = (Vec::new(), Vec::new(), None);
@@ -53,7 +53,7 @@ async fn main() -> Result<(), Fault> {
             rules.push(parse_short(&argument)?);
         }
     }
-    let program = Arc::new(Program {
+    let server = Arc::new(Server {
         balancer: Balancer::builder().backends(backends.clone()).rate_limit(10.0, 20.0).start()?,
         backends,
         authorization: Authorization::new(&AuthorizationPlan { default: Permission::Allow, rules }),
@@ -63,41 +63,41 @@ async fn main() -> Result<(), Fault> {
     println!("listening on {}", listener.local_addr()?);
     loop {
         let (stream, from) = listener.accept().await?;
-        let program = Arc::clone(&program);
+        let server = Arc::clone(&server);
         tokio::spawn(async move {
-            match program.serve(stream, from).await {
-                Ok(told) => println!("{from} {told}"),
-                Err(fault) => println!("{from} was not served: {fault}"),
+            match server.serve(stream, from).await {
+                Ok(summary) => println!("{from} {summary}"),
+                Err(error) => println!("{from} was not served: {error}"),
             }
         });
     }
 }
 
-impl Program {
-    async fn serve(&self, mut stream: TcpStream, from: SocketAddr) -> Result<String, Fault> {
+impl Server {
+    async fn serve(&self, mut stream: TcpStream, from: SocketAddr) -> Result<String, BoxError> {
         let (client, identity): (MaybeTlsStream, _) = match &self.terminator {
             None => {
                 let name = Some(from.ip().to_string());
                 (stream.into(), Identity { common_name: name, ..Identity::default() })
             }
             Some(terminator) => {
-                let shaking = terminator.accept(&mut stream, Vec::new());
-                let (session, identity) = timeout(HANDSHAKE, shaking).await??;
+                let handshake = terminator.accept(&mut stream, Vec::new());
+                let (session, identity) = timeout(HANDSHAKE_TIMEOUT, handshake).await??;
                 (
                     MaybeTlsStream::sealed(stream, session),
                     identity.ok_or("the client sent no certificate")?,
                 )
             }
         };
-        let may = |backend: &&SocketAddr| {
+        let is_allowed = |backend: &&SocketAddr| {
             let name = (**backend).into();
-            let judged = self.authorization.judge(
+            let decision = self.authorization.judge(
                 Some(&identity),
                 Destination { name: &name, address: **backend, route: None },
             );
-            judged.permission == Permission::Allow
+            decision.permission == Permission::Allow
         };
-        let allowed: Vec<_> = self.backends.iter().filter(may).copied().collect();
+        let allowed: Vec<_> = self.backends.iter().filter(is_allowed).copied().collect();
         let served = self.balancer.balance(client, identity.name(), &allowed).await?;
         let (backend, up, down) = (served.backend, served.bytes_up, served.bytes_down);
         let reason = served.outcome.reason.label();
@@ -105,8 +105,8 @@ impl Program {
     }
 }
 
-/// TLS for clients with certificates, from the files that `tidegate certs` makes.
-fn mutual_tls(dir: &Path) -> Result<Terminator, Fault> {
+/// Configures mutual TLS from the files that `tidegate certs` creates.
+fn mutual_tls(dir: &Path) -> Result<Terminator, BoxError> {
     let (cert, key) = (dir.join("server.crt"), dir.join("server.key"));
     let certificate = Arc::new(Certificate::read(CertificateFiles { cert, key, ocsp: None })?);
     let ca = Arc::new(Roots::read(dir.join("ca.crt"))?);
@@ -116,6 +116,6 @@ fn mutual_tls(dir: &Path) -> Result<Terminator, Fault> {
         min_version: TlsVersion::Tls12,
         alpn: Vec::new(),
     };
-    // No secrets are published, so that sessions are not resumed.
+    // Without ticket secrets, sessions are not resumed.
     Ok(Terminator::new(&plan, TicketKeys::new().ticketer(b"example"))?)
 }

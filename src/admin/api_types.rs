@@ -1,4 +1,4 @@
-//! The types of the JSON API, by view. Clients rely on the names of fields: fields may only be added.
+//! The types of the JSON API. Clients depend on the field names, so fields may only be added.
 
 mod all_nodes;
 mod backends;
@@ -12,7 +12,7 @@ mod rules;
 mod status;
 
 pub use all_nodes::{FromNodes, NodeAnswer, NodeMissing};
-pub use backends::{Backend, Backends, Circuit, Opinion};
+pub use backends::{Backend, Backends, CheckResult, Circuit};
 pub use events::{Event, Events};
 pub use limits::{Limit, Limits};
 pub use members::{Member, Members};

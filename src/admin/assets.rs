@@ -1,17 +1,17 @@
-//! The files of the dashboard, as they are in the program, and the manual of this very version.
+//! The static files of the dashboard and the manual, compiled into the binary.
 
-/// The page itself.
+/// The dashboard page.
 pub(super) const INDEX: &str = include_str!("dashboard/index.html");
-/// In its place for who has no session.
+/// Served instead of the dashboard to a browser without a session.
 pub(super) const SIGN_IN: &str = include_str!("dashboard/sign-in.html");
-/// What the page may do: load its own files and ask its own node, nothing else.
+/// The Content Security Policy: a page can only load files from its own node and connect to it.
 pub(super) const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
      img-src data:; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
 const STYLE: &str = "text/css; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
-/// The type and the text of a file of the page.
+/// The content type and content of the file at `path`.
 pub(super) fn find(path: &str) -> Option<(&'static str, &'static str)> {
     Some(match path.strip_prefix("/dashboard/")? {
         "style.css" => (STYLE, include_str!("dashboard/style.css")),
@@ -33,7 +33,7 @@ pub(super) fn find(path: &str) -> Option<(&'static str, &'static str)> {
         "sections.js" => (SCRIPT, include_str!("dashboard/sections.js")),
         "sign-in.js" => (SCRIPT, include_str!("dashboard/sign-in.js")),
         "stream.js" => (SCRIPT, include_str!("dashboard/stream.js")),
-        "traffic.css" => ("text/css; charset=utf-8", include_str!("dashboard/traffic.css")),
+        "traffic.css" => (STYLE, include_str!("dashboard/traffic.css")),
         "format.js" => (SCRIPT, include_str!("dashboard/format.js")),
         _ => return None,
     })
@@ -45,22 +45,24 @@ mod tests {
     use crate::base::text::steers;
 
     #[test]
-    fn the_page_shows_the_same_signs_by_their_numbers_as_terminals_get() {
+    fn dashboard_escapes_the_same_characters_as_terminal_output() {
         let (_, script) = find("/dashboard/dom.js").unwrap();
-        let (_, list) = script.split_once("STEERS = /[").unwrap();
+        let (_, list) = script.split_once("INVISIBLE = /[").unwrap();
         let (list, _) = list.split_once("]/").unwrap();
         let mut codes = list.split("\\u{").skip(1).map(|part| {
             let (code, then) = part.split_once('}').unwrap();
             (u32::from_str_radix(code, 16).unwrap(), then == "-")
         });
         let mut ranges = Vec::new();
-        while let Some((first, goes_on)) = codes.next() {
-            let last = if goes_on { codes.next().unwrap().0 } else { first };
+        while let Some((first, is_range)) = codes.next() {
+            let last = if is_range { codes.next().unwrap().0 } else { first };
             ranges.push(first..=last);
         }
-        let listed = |sign: char| ranges.iter().any(|range| range.contains(&u32::from(sign)));
-        // Control characters are before those, and do nothing on a page.
-        let others = ('\u{a0}'..=char::MAX).filter(|sign| steers(*sign) != listed(*sign));
+        let listed =
+            |character: char| ranges.iter().any(|range| range.contains(&u32::from(character)));
+        // Control characters are below this range and have no effect on a page.
+        let others =
+            ('\u{a0}'..=char::MAX).filter(|character| steers(*character) != listed(*character));
         assert_eq!(others.collect::<String>().escape_unicode().to_string(), "");
     }
 }

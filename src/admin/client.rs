@@ -1,4 +1,4 @@
-//! The client of a node's admin listener, which the commands use.
+//! The admin API client that the CLI uses.
 
 mod error;
 mod exchange;
@@ -18,11 +18,11 @@ use crate::net::tls::Trust;
 pub use self::error::ClientError;
 pub use self::target::{DEFAULT_URL, Target, TargetError};
 
-/// Default timeout of a whole response.
+/// Default timeout for a complete response.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Default timeout of a reload.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(60);
-/// How often a reload is asked for its end.
+/// The polling interval while waiting for a reload to finish.
 const RELOAD_POLL: Duration = Duration::from_millis(20);
 
 /// A client of one node.
@@ -30,7 +30,7 @@ const RELOAD_POLL: Duration = Duration::from_millis(20);
 pub struct Client {
     target: Target,
     token: Option<String>,
-    /// By what the node's certificate is believed, where it speaks TLS.
+    /// The trust anchors for the node's certificate, if it uses TLS.
     trust: Trust,
     timeout: Duration,
 }
@@ -63,20 +63,20 @@ impl Client {
         Client { target, token, trust: Trust::System, timeout: TIMEOUT }
     }
 
-    /// Believes what `trust` says, instead of this machine's authorities.
+    /// Verifies the node's certificate with `trust` instead of the system CAs.
     pub fn with_trust(self, trust: Trust) -> Self {
         Client { trust, ..self }
     }
 
-    /// Sets the timeout of a whole response, instead of 5 s.
-    pub fn with_timeout(self, patience: Duration) -> Self {
-        Client { timeout: patience, ..self }
+    /// Sets the timeout for a complete response. The default is 5 s.
+    pub fn with_timeout(self, timeout: Duration) -> Self {
+        Client { timeout, ..self }
     }
 
-    /// `GET path`: the JSON as the node wrote it, and parsed.
+    /// Sends `GET path` and returns the raw JSON and its parsed form.
     ///
     /// # Errors
-    /// Why the call failed.
+    /// The request failed or was rejected.
     pub async fn view<T: DeserializeOwned>(&self, path: &str) -> Result<(String, T), ClientError> {
         let (status, body) = self.send(Method::GET, path, None).await?;
         self.expect_status(StatusCode::OK, status, &body)?;
@@ -85,20 +85,20 @@ impl Client {
         Ok((body, parsed))
     }
 
-    /// `GET path`: the text that the node answers.
+    /// Sends `GET path` and returns the response body.
     ///
     /// # Errors
-    /// Why the call failed.
+    /// The request failed or was rejected.
     pub async fn text(&self, path: &str) -> Result<String, ClientError> {
         let (status, body) = self.send(Method::GET, path, None).await?;
         self.expect_status(StatusCode::OK, status, &body)?;
         Ok(body)
     }
 
-    /// Whether the node is alive and ready.
+    /// Checks that the node is ready.
     ///
     /// # Errors
-    /// Why it is not.
+    /// The node is unreachable or not ready.
     pub async fn ready(&self) -> Result<(), ClientError> {
         let (status, body) = self.send(Method::GET, "/readyz", None).await?;
         if status == StatusCode::SERVICE_UNAVAILABLE
@@ -109,11 +109,11 @@ impl Client {
         self.expect_status(StatusCode::OK, status, &body)
     }
 
-    /// Makes the node read its configuration again and waits until it has; returns what runs then,
-    /// and why not the file, when it was refused.
+    /// Requests a reload and waits for it. The returned status contains the errors if the file was
+    /// rejected.
     ///
     /// # Errors
-    /// Why the call failed, or the node has not done it within a minute.
+    /// The request failed, or the reload did not finish within 60 s.
     pub async fn reload(&self) -> Result<ConfigStatus, ClientError> {
         let (status, body) = self.send(Method::POST, "/api/v1/reload", None).await?;
         self.expect_status(StatusCode::ACCEPTED, status, &body)?;
@@ -128,7 +128,7 @@ impl Client {
                 tokio::time::sleep(RELOAD_POLL).await;
             }
         };
-        // It waits for the first checks of new backends.
+        // A reload can be slow, because it waits for the first health checks of new backends.
         tokio::time::timeout(RELOAD_TIMEOUT, done)
             .await
             .unwrap_or_else(|_| Err(ClientError::TimedOut(self.target.clone(), RELOAD_TIMEOUT)))
@@ -137,53 +137,53 @@ impl Client {
     /// Makes the node leave its cluster and stop.
     ///
     /// # Errors
-    /// Why the call failed.
+    /// The request failed or was rejected.
     pub async fn leave(&self) -> Result<(), ClientError> {
         let (status, body) = self.send(Method::POST, "/api/v1/leave", None).await?;
         self.expect_status(StatusCode::ACCEPTED, status, &body)
     }
 
-    /// Sends the command in `body` to the path of `kind`; returns its effect, in the node's words.
+    /// Sends a command and returns the node's description of its effect.
     ///
     /// # Errors
-    /// Why it was not carried out.
+    /// The request failed or the command was rejected.
     pub async fn run_command(
         &self,
         kind: CommandKind,
         body: &serde_json::Value,
     ) -> Result<String, ClientError> {
-        let (mut status, mut answer) = self.send(Method::POST, kind.path(), Some(body)).await?;
-        if status == StatusCode::BAD_REQUEST && answer.contains("unknown field `keep_last`") {
-            // A node of a released version, which does what it is told.
+        let (mut status, mut text) = self.send(Method::POST, kind.path(), Some(body)).await?;
+        if status == StatusCode::BAD_REQUEST && text.contains("unknown field `keep_last`") {
+            // Older nodes do not support `keep_last`, so retry without it.
             let mut body = body.clone();
             body.as_object_mut().map(|fields| fields.remove("keep_last"));
-            (status, answer) = self.send(Method::POST, kind.path(), Some(&body)).await?;
+            (status, text) = self.send(Method::POST, kind.path(), Some(&body)).await?;
         }
-        let body = answer;
+        let body = text;
         self.expect_status(StatusCode::OK, status, &body)?;
         let done: DoneBody = serde_json::from_str(&body)
             .map_err(|error| ClientError::NotTidegate(self.target.clone(), error.to_string()))?;
         Ok(done.done)
     }
 
-    /// Ends the live connections that `filter` names, of the node or `everywhere`.
+    /// Closes the connections that match `filter`, on this node or on all nodes.
     ///
     /// # Errors
-    /// Why the call failed.
+    /// The request failed or was rejected.
     pub async fn kill_connections(
         &self,
         filter: &ConnectionFilter,
-        everywhere: bool,
+        all_nodes: bool,
     ) -> Result<FromNodes<Killed>, ClientError> {
         let not_tidegate = |error: serde_json::Error| {
             ClientError::NotTidegate(self.target.clone(), error.to_string())
         };
-        let path = if everywhere { "?nodes=all" } else { "" };
+        let path = if all_nodes { "?nodes=all" } else { "" };
         let path = format!("{}{path}", connections::KILL_PATH);
         let body = serde_json::to_value(filter).map_err(not_tidegate)?;
         let (status, answer) = self.send(Method::POST, &path, Some(&body)).await?;
         self.expect_status(StatusCode::OK, status, &answer)?;
-        if everywhere {
+        if all_nodes {
             return serde_json::from_str(&answer).map_err(not_tidegate);
         }
         let answer = serde_json::from_str(&answer).map_err(not_tidegate)?;
@@ -194,18 +194,20 @@ impl Client {
     fn expect_status(
         &self,
         want: StatusCode,
-        is: StatusCode,
+        actual: StatusCode,
         body: &str,
     ) -> Result<(), ClientError> {
-        if is == want {
+        if actual == want {
             return Ok(());
         }
         let target = self.target.clone();
         Err(match serde_json::from_str::<ErrorBody>(body) {
-            Ok(body) if is == StatusCode::UNAUTHORIZED => ClientError::Token(target, body.error),
+            Ok(body) if actual == StatusCode::UNAUTHORIZED => {
+                ClientError::Token(target, body.error)
+            }
             Ok(body) if !body.last_of.is_empty() => ClientError::LastUsable(target, body.last_of),
             Ok(body) => ClientError::Refused(target, body.error),
-            Err(_) => ClientError::NotTidegate(target, format!("it returned {is}")),
+            Err(_) => ClientError::NotTidegate(target, format!("it returned {actual}")),
         })
     }
 }
@@ -254,7 +256,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_asks_a_plain_listener_by_tls_is_told_the_right_url() {
+    async fn https_to_a_plaintext_listener_suggests_the_http_url() {
         let (_fake, plain, _signal) = node(FakeNode::busy(), None).await;
         let target = Target { tls: true, ..plain.clone() };
         let error = Client::new(target.clone(), None).ready().await.unwrap_err();
@@ -262,7 +264,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_view_is_the_very_json_of_the_node() {
+    async fn a_view_returns_the_raw_json() {
         let (fake, target, _signal) = node(FakeNode::busy(), Some("t")).await;
         let client = Client::new(target, Some("t".into()));
         let (text, members) = client.view::<Members>("/api/v1/members").await.unwrap();
@@ -280,7 +282,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_command_reaches_the_node_with_its_token_and_a_refusal_comes_back_with_its_reason() {
+    async fn commands_send_the_token_and_report_rejections() {
         let (fake, target, _signal) = node(FakeNode::busy(), Some("t")).await;
         let body = serde_json::json!({ "client": "203.0.113.7", "for": "10m", "cut": true });
         let error = Client::new(target.clone(), None)
@@ -298,20 +300,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn errors_say_what_went_wrong() {
-        let told = |error: ClientError| error.to_string();
+    async fn errors_describe_the_failure() {
+        let message = |error: ClientError| error.to_string();
         let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let unused = Target { at: free.local_addr().unwrap().into(), tls: false };
         drop(free);
         let error = Client::new(unused, None).ready().await.unwrap_err();
-        assert!(told(error).contains("start one with `tidegate run`"));
+        assert!(message(error).contains("start one with `tidegate run`"));
 
         let unready = FakeNode { not_ready: vec!["draining".into()], ..FakeNode::busy() };
         let (_fake, target, _signal) = node(unready, Some("t")).await;
         let client = Client::new(target, None);
-        assert!(told(client.ready().await.unwrap_err()).ends_with("is not ready: draining"));
+        assert!(message(client.ready().await.unwrap_err()).ends_with("is not ready: draining"));
         let error = client.view::<Members>("/api/v1/members").await.unwrap_err();
-        assert!(told(error).contains("--token-file"));
+        assert!(message(error).contains("--token-file"));
         let error = client.leave().await.unwrap_err();
         assert!(matches!(error, ClientError::Token(..)));
 
@@ -327,9 +329,11 @@ mod tests {
             assert!(matches!(error, ClientError::NotTidegate(..)), "{bytes:?}: {error}");
         }
 
-        let mute = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let target = plain(&mute);
+        let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let target = plain(&silent);
         let client = Client::new(target, None).with_timeout(Duration::from_millis(100));
-        assert!(told(client.ready().await.unwrap_err()).contains("did not respond within 100ms"));
+        assert!(
+            message(client.ready().await.unwrap_err()).contains("did not respond within 100ms")
+        );
     }
 }

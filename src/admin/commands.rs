@@ -1,4 +1,4 @@
-//! Commands of an operator to the whole cluster, as the API accepts them and the client sends them.
+//! Cluster-wide operator commands and their request bodies.
 //!
 //! | path | body |
 //! | --- | --- |
@@ -10,11 +10,11 @@
 //! | `/api/v1/backends/remove` | `{"rule": "web", "backend": "10.0.0.9:8081"}` |
 //! | `/api/v1/backends/weight` | `{"rule": "web", "backend": "10.0.0.9:8081", "weight": 3}` |
 //!
-//! Whatever names a backend may also name a route: `"route": "api"`, or `"api#2"` for its second
-//! group. Clients leave the field out where they name none, for older nodes refuse it.
+//! Every backend command can also select a route: `"route": "api"`, or `"api#2"` for its second
+//! group. Clients omit the field if it is unset, because older nodes reject it.
 //!
-//! `"keep_last": true` with `drain`, `remove` and `weight` has the node refuse what would leave a rule or a
-//! route without a backend that can be used. Clients that do not know of it get what they order.
+//! With `"keep_last": true`, `drain`, `remove` and `weight` are rejected if they would leave a rule
+//! or route without a usable backend. The default is false, for older clients.
 
 use std::borrow::Cow;
 use std::net::{IpAddr, SocketAddr};
@@ -29,10 +29,9 @@ use crate::base::{Endpoint, parse_duration};
 
 /// Largest body accepted, bytes.
 pub const MAX_BODY: usize = 4096;
-/// Shortest prefixes (IPv4, IPv6) that are banned without `wide`: shorter ones are much of the
-/// Internet.
-const WIDE: (u8, u8) = (8, 16);
-/// Longest ban with an end.
+/// The shortest IPv4 and IPv6 prefixes that can be banned without `wide`.
+const MIN_PREFIX_LEN: (u8, u8) = (8, 16);
+/// Maximum duration of a temporary ban.
 const MAX_BAN: Duration = Duration::from_secs(366 * 24 * 3600);
 /// Largest weight, as in the configuration.
 const MAX_WEIGHT: u32 = 65_535;
@@ -40,13 +39,13 @@ const MAX_WEIGHT: u32 = 65_535;
 /// A valid command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Refuse new connections of a network.
+    /// Reject new connections from a network.
     Ban {
         /// The network.
         client: IpNet,
-        /// How long; `None`: until it is lifted.
+        /// The duration; `None` for a permanent ban.
         length: Option<Duration>,
-        /// Whether live connections are closed as well.
+        /// Whether to also close open connections.
         cut: bool,
     },
     /// Lift a ban.
@@ -54,13 +53,13 @@ pub enum Command {
         /// The network.
         client: IpNet,
     },
-    /// Take a backend out for new connections.
+    /// Stop sending new connections to a backend.
     Drain {
         /// The backend.
         selector: BackendSelector,
-        /// Whether the last one that can be used is left in.
+        /// Whether to reject the command if this is the last usable backend.
         keep_last: bool,
-        /// Whether live connections are closed as well.
+        /// Whether to also close open connections.
         cut: bool,
     },
     /// Use a drained backend again.
@@ -76,7 +75,7 @@ pub enum Command {
     Remove {
         /// The backend.
         selector: BackendSelector,
-        /// Whether the last one that can be used stays.
+        /// Whether to reject the command if this is the last usable backend.
         keep_last: bool,
     },
     /// Change a backend's weight.
@@ -85,20 +84,20 @@ pub enum Command {
         selector: BackendSelector,
         /// Its weight.
         weight: u32,
-        /// Whether the last one that can be used keeps some.
+        /// Whether to reject the command if this is the last usable backend.
         keep_last: bool,
     },
 }
 
-/// A backend, and its rule and route where several have it.
+/// Selects a backend, optionally within one rule or route.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackendSelector {
-    /// `None`: the only rule, or every rule that has the backend.
+    /// `None` selects the only rule, or every rule that has the backend.
     pub rule: Option<String>,
-    /// `None`: the rule and all its routes, or for a new backend the rule alone. Empty: the rule's
-    /// own backends. `api#2` is the second group of `api`.
+    /// `None` selects the rule and all its routes, or only the rule when adding a backend. An empty
+    /// name selects the rule's own backends, and `api#2` the second group of `api`.
     pub route: Option<String>,
-    /// As configured, or one of the addresses that it resolves to.
+    /// The configured name, or one of its resolved addresses.
     pub backend: Endpoint,
 }
 
@@ -121,29 +120,29 @@ pub enum CommandKind {
     SetWeight,
 }
 
-/// Why a command was not carried out.
+/// The reason for rejecting a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CommandError {
-    /// It is invalid in itself.
+    /// The request is malformed.
     Invalid(String),
     /// Its backend, rule or ban does not exist.
     NotFound(String),
-    /// It conflicts with the present state.
+    /// The command conflicts with the current state.
     Conflict(String),
-    /// It would take the last usable backend from these rules and routes, and was to keep it.
+    /// `keep_last` is set, and these rules and routes would lose their last usable backend.
     LastUsable(Vec<String>),
 }
 
 impl CommandError {
-    /// What is wrong, and how to correct it.
+    /// The error message, with a hint.
     pub fn text(&self) -> Cow<'_, str> {
         match self {
             CommandError::Invalid(text)
             | CommandError::NotFound(text)
             | CommandError::Conflict(text) => text.into(),
             CommandError::LastUsable(of) => {
-                let remedy = "omit `keep_last` to proceed anyway";
-                format!("it is the last usable backend of {}; {remedy}", of.join(", ")).into()
+                let hint = "omit `keep_last` to proceed anyway";
+                format!("it is the last usable backend of {}; {hint}", of.join(", ")).into()
             }
         }
     }
@@ -234,7 +233,7 @@ impl CommandKind {
     /// Parses the command in `body`.
     ///
     /// # Errors
-    /// What is wrong with it, in words.
+    /// The body is invalid.
     pub fn read(self, body: &[u8]) -> Result<Command, CommandError> {
         match self {
             CommandKind::Ban => {
@@ -246,7 +245,7 @@ impl CommandKind {
                          (API: \"wide\": true)"
                     )));
                 }
-                let length = body.length.as_deref().map(parse_length).transpose()?;
+                let length = body.length.as_deref().map(parse_ban_duration).transpose()?;
                 Ok(Command::Ban { client, length, cut: body.cut })
             }
             CommandKind::Unban => {
@@ -286,14 +285,14 @@ pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, CommandError>
         .map_err(|error| CommandError::Invalid(format!("invalid request body: {error}")))
 }
 
-/// An address or a network, as people write it.
+/// Parses an IP address or a network in CIDR notation.
 pub(super) fn parse_client(text: &str) -> Result<IpNet, CommandError> {
     let network = match text.parse::<IpAddr>() {
         Ok(ip) => Ok(IpNet::from(ip.to_canonical())),
         Err(_) => text.parse::<IpNet>().map(|network| unmap(network.trunc())),
     };
     network.map_err(|_| {
-        // As the access log and `connections` show it.
+        // The access log and `connections` show clients with a port, so users may paste one.
         if let Ok(address) = text.parse::<SocketAddr>() {
             let ip = address.ip().to_canonical();
             let what = format!("`{address}` includes a port; use `{ip}`");
@@ -304,7 +303,7 @@ pub(super) fn parse_client(text: &str) -> Result<IpNet, CommandError> {
     })
 }
 
-/// A network of IPv4-mapped addresses is the IPv4 network.
+/// Converts a network of IPv4-mapped addresses to the IPv4 network.
 fn unmap(network: IpNet) -> IpNet {
     let length = network.prefix_len().checked_sub(96);
     match (network.addr().to_canonical(), length) {
@@ -317,16 +316,16 @@ fn unmap(network: IpNet) -> IpNet {
 
 fn too_wide(network: &IpNet) -> bool {
     match network {
-        IpNet::V4(net) => net.prefix_len() < WIDE.0,
-        IpNet::V6(net) => net.prefix_len() < WIDE.1,
+        IpNet::V4(net) => net.prefix_len() < MIN_PREFIX_LEN.0,
+        IpNet::V6(net) => net.prefix_len() < MIN_PREFIX_LEN.1,
     }
 }
 
-fn parse_length(text: &str) -> Result<Duration, CommandError> {
-    let wrong = |what: &str, remedy: &str| {
+fn parse_ban_duration(text: &str) -> Result<Duration, CommandError> {
+    let wrong = |what: &str, hint: &str| {
         let text = printable(text);
         CommandError::Invalid(format!(
-            "`{text}` {what}; {remedy}, or omit `--for` for a permanent ban"
+            "`{text}` {what}; {hint}, or omit `--for` for a permanent ban"
         ))
     };
     let length = parse_duration(text).map_err(|e| wrong(&e.to_string(), &e.remedy()))?;
@@ -355,7 +354,7 @@ fn parse_weight(weight: u32) -> Result<u32, CommandError> {
     (weight <= MAX_WEIGHT).then_some(weight).ok_or_else(too_large)
 }
 
-/// Text from the network for a message, truncated and without control characters.
+/// Truncates untrusted text and removes control characters, for use in a message.
 pub(super) fn printable(text: &str) -> String {
     text.chars().filter(|c| !steers(*c)).take(64).collect()
 }
@@ -370,7 +369,7 @@ mod tests {
 
     #[test]
     fn a_client_is_an_address_or_a_network() {
-        for (written, meant) in [
+        for (written, expected) in [
             ("203.0.113.7", "203.0.113.7/32"),
             ("203.0.113.7/24", "203.0.113.0/24"),
             ("::ffff:203.0.113.7", "203.0.113.7/32"),
@@ -379,32 +378,32 @@ mod tests {
             ("10.0.0.0/8", "10.0.0.0/8"),
         ] {
             let read = ban(&format!(r#"{{"client": "{written}"}}"#)).unwrap();
-            let client = meant.parse().unwrap();
+            let client = expected.parse().unwrap();
             assert_eq!(read, Command::Ban { client, length: None, cut: false }, "{written}");
         }
-        for (logged, meant) in
+        for (logged, expected) in
             [("10.0.0.1:80", "`10.0.0.1`"), ("[2001:db8::1]:80", "`2001:db8::1`")]
         {
-            let refused = ban(&format!(r#"{{"client": "{logged}"}}"#)).unwrap_err();
-            assert!(refused.text().ends_with(&format!("use {meant}")), "{refused:?}");
+            let error = ban(&format!(r#"{{"client": "{logged}"}}"#)).unwrap_err();
+            assert!(error.text().ends_with(&format!("use {expected}")), "{error:?}");
         }
         for wrong in ["", "localhost", "10.0.0", "10.0.0.0/33", "*"] {
-            let refused = ban(&format!(r#"{{"client": "{wrong}"}}"#)).unwrap_err();
-            assert!(refused.text().contains("neither an address nor a network"), "{refused:?}");
+            let error = ban(&format!(r#"{{"client": "{wrong}"}}"#)).unwrap_err();
+            assert!(error.text().contains("neither an address nor a network"), "{error:?}");
         }
     }
 
     #[test]
-    fn a_very_wide_ban_must_be_asked_for() {
+    fn a_very_wide_ban_requires_confirmation() {
         for wide in ["0.0.0.0/0", "::/0", "128.0.0.0/7", "2000::/3", "::ffff:0:0/96"] {
-            let refused = ban(&format!(r#"{{"client": "{wide}"}}"#)).unwrap_err();
-            assert!(refused.text().contains("--wide"), "{refused:?}");
+            let error = ban(&format!(r#"{{"client": "{wide}"}}"#)).unwrap_err();
+            assert!(error.text().contains("--wide"), "{error:?}");
             ban(&format!(r#"{{"client": "{wide}", "wide": true}}"#)).unwrap();
         }
     }
 
     #[test]
-    fn a_length_is_written_as_people_write_it_and_is_bounded() {
+    fn ban_durations_are_parsed_and_bounded() {
         let length =
             |text: &str| match ban(&format!(r#"{{"client": "10.0.0.1", "for": "{text}"}}"#)) {
                 Ok(Command::Ban { length, .. }) => length,
@@ -418,9 +417,9 @@ mod tests {
     }
 
     #[test]
-    fn a_body_that_a_path_does_not_accept_is_refused_with_its_reason() {
-        let refused = ban(r#"{"client": "10.0.0.1", "fro": "10m"}"#).unwrap_err();
-        assert!(refused.text().contains("unknown field `fro`"), "{refused:?}");
+    fn an_invalid_body_is_rejected_with_its_reason() {
+        let error = ban(r#"{"client": "10.0.0.1", "fro": "10m"}"#).unwrap_err();
+        assert!(error.text().contains("unknown field `fro`"), "{error:?}");
         for body in [&b""[..], b"{", b"[]", b"\xff", b"{\"client\": 1}"] {
             assert!(
                 matches!(CommandKind::Ban.read(body), Err(CommandError::Invalid(_))),
@@ -435,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn a_route_may_be_named_and_need_not_be() {
+    fn the_route_is_optional() {
         let selector = |kind: CommandKind, route: &str| {
             let body = format!(r#"{{"backend": "a:1", "weight": 1{route}}}"#);
             match kind.read(body.as_bytes()).unwrap() {

@@ -1,11 +1,11 @@
-//! Live connections in the API: what may be asked about them, how it is written, and the answer.
+//! The API for listing and closing open connections.
 //!
-//! | request | takes |
+//! | Request | Parameters |
 //! | --- | --- |
 //! | `GET /api/v1/connections` | `?client=…&backend=…&rule=…&id=…&sort=…&limit=…` |
 //! | `POST /api/v1/connections/kill` | `{"client": "203.0.113.7", "rule": "web"}`, at least one of the four |
 //!
-//! Both concern the node that is asked, or with `?nodes=all` every node.
+//! Both apply to the queried node, or with `?nodes=all` to every node.
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -15,120 +15,120 @@ use super::query::Query;
 use crate::base::{Endpoint, RuleName};
 use crate::proxy::{ConnectionId, ConnectionOrder, MOST_ROWS};
 
-/// Where the list is.
+/// The path that lists connections.
 pub const PATH: &str = "/api/v1/connections";
-/// Where connections are ended.
+/// The path that closes connections.
 pub const KILL_PATH: &str = "/api/v1/connections/kill";
-/// Connections told of when no limit is asked for.
+/// The number of connections listed if the request has no `limit`.
 const DEFAULT_LIMIT: usize = 50;
 
-/// Which connections are meant, as people write it: those that match everything that is set. Nodes send
-/// it to each other; one that does not know a field must not take the rest for all.
+/// Selects the connections that match all fields that are set. Nodes forward the filter to each
+/// other and reject unknown fields, because ignoring one would select too many connections.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ConnectionFilter {
-    /// The connection of this id.
+    /// A connection ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
-    /// Those of a client: an address or a network.
+    /// A client address or network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client: Option<String>,
-    /// Those to a backend, as configured or by address.
+    /// A backend's configured name or its address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backend: Option<String>,
-    /// Those of a rule.
+    /// A rule name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rule: Option<String>,
 }
 
-/// The same, read.
+/// A parsed [`ConnectionFilter`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConnectionSelector {
-    /// The connection of this id.
+    /// A connection ID.
     pub id: Option<ConnectionId>,
-    /// Those of these clients.
+    /// A client network.
     pub client: Option<IpNet>,
-    /// Those to this backend.
+    /// A backend.
     pub backend: Option<Endpoint>,
-    /// Those of this rule.
+    /// A rule name.
     pub rule: Option<RuleName>,
 }
 
-/// What the list is to show.
+/// The parameters of `GET /api/v1/connections`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ConnectionQuery {
-    /// Of which connections.
+    /// The connections to list.
     pub filter: ConnectionFilter,
-    /// What comes first.
+    /// The sort order.
     pub sort: ConnectionOrder,
-    /// The most that are told of.
+    /// Maximum number of connections to list.
     pub limit: usize,
 }
 
-/// What is asked about connections; nodes ask each other so.
+/// An operation on connections. This type is part of the protocol between nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AboutConnections {
-    /// To tell of some: [`Connections`].
+    /// List connections and return [`Connections`].
     List(ConnectionQuery),
-    /// To end them: [`Killed`].
+    /// Close connections and return [`Killed`].
     Kill(ConnectionFilter),
 }
 
 /// `GET /api/v1/connections`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Connections {
-    /// Live connections, whatever was asked for.
+    /// All open connections, regardless of the filter.
     pub live: u64,
-    /// Those that match.
+    /// Connections that match the filter.
     pub total: u64,
-    /// Whether there are more than are told of.
+    /// Whether the list was truncated.
     pub more: bool,
-    /// Connections that were not asked in time; how many of them match is not known.
+    /// Connections that could not be inspected in time, and may or may not match.
     pub unasked: u64,
-    /// The first ones.
+    /// The first matches in sort order.
     pub connections: Vec<Connection>,
 }
 
-/// One connection of a client.
+/// A client connection.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Connection {
-    /// Its own, as long as it lives.
+    /// An ID that is unique while the connection is open.
     pub id: String,
-    /// The client; behind a trusted PROXY header the one that it names.
+    /// The client address, taken from the PROXY header if the peer is trusted.
     pub client: String,
-    /// Where it was accepted.
+    /// The listener address.
     pub listener: String,
     /// Rule.
     pub rule: String,
-    /// Where it is connected to, or has requests under way; mostly one.
+    /// The backends that it is connected to or has requests in flight to; usually one.
     pub backends: Vec<String>,
     /// `tcp`, `http/1.1` or `http/2`.
     pub protocol: String,
-    /// `handshake`, `waiting`, `relaying`, …: what it is doing.
+    /// The current activity, such as `handshake`, `waiting` or `relaying`.
     pub state: String,
     /// When it was accepted, RFC 3339 UTC.
     pub since: String,
-    /// Seconds since then.
+    /// Age in seconds.
     pub age_s: f64,
-    /// Seconds since a byte has moved; `None`: not known.
+    /// Seconds since data was last transferred, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idle_s: Option<f64>,
-    /// Requests under way; `None`: it carries none.
+    /// Requests in flight; `None` for TCP connections.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requests: Option<u64>,
-    /// Bytes from the client; of requests their bodies.
+    /// Bytes from the client. For HTTP, only request bodies count.
     pub bytes_up: u64,
-    /// Bytes to the client; of answers their bodies.
+    /// Bytes to the client. For HTTP, only response bodies count.
     pub bytes_down: u64,
-    /// The version of TLS that is spoken with the client.
+    /// The TLS version negotiated with the client.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls_version: Option<String>,
-    /// The name that the client asked for by TLS.
+    /// The server name (SNI) that the client sent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub server_name: Option<String>,
-    /// The client's identity, by its certificate.
+    /// The identity from the client certificate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<String>,
 }
@@ -136,17 +136,17 @@ pub struct Connection {
 /// `POST /api/v1/connections/kill`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Killed {
-    /// Connections that were ended.
+    /// Connections that were closed.
     pub killed: u64,
-    /// Connections that could not be asked in time, and live on.
+    /// Connections that could not be inspected in time and remain open.
     pub unasked: u64,
 }
 
 impl ConnectionFilter {
-    /// Reads what was written.
+    /// Parses the fields.
     ///
     /// # Errors
-    /// What is wrong with it, in words.
+    /// A value is invalid.
     pub fn read(&self) -> Result<ConnectionSelector, CommandError> {
         let invalid = |error: &dyn std::fmt::Display| CommandError::Invalid(error.to_string());
         let id = self.id.as_deref().map(str::parse::<ConnectionId>).transpose();
@@ -159,12 +159,12 @@ impl ConnectionFilter {
         })
     }
 
-    /// The filter in the body of an order to end connections. One that names nothing is refused, for it
-    /// would end all.
+    /// Parses the body of a kill request. An empty filter is rejected, because it would close all
+    /// connections.
     ///
     /// # Errors
-    /// What is wrong with it, in words.
-    pub(super) fn of_body(body: &[u8]) -> Result<ConnectionFilter, CommandError> {
+    /// A value is invalid.
+    pub(super) fn from_body(body: &[u8]) -> Result<ConnectionFilter, CommandError> {
         let filter: ConnectionFilter = parse(body)?;
         if filter == ConnectionFilter::default() {
             let what = "select the connections to close with `id`, `client`, `backend` or `rule`";
@@ -175,13 +175,13 @@ impl ConnectionFilter {
 }
 
 impl ConnectionQuery {
-    /// What the parameters of a request ask for.
+    /// Parses the query parameters.
     ///
     /// # Errors
-    /// What is wrong with it, in words.
-    pub(super) fn of(query: &Query) -> Result<ConnectionQuery, CommandError> {
-        // A name that is not understood would show more connections than are meant.
-        query.only(&["id", "client", "backend", "rule", "sort", "limit", "nodes"])?;
+    /// A value is invalid.
+    pub(super) fn parse(query: &Query) -> Result<ConnectionQuery, CommandError> {
+        // Ignoring a misspelled parameter would list too many connections.
+        query.reject_unknown(&["id", "client", "backend", "rule", "sort", "limit", "nodes"])?;
         let text = |name| query.get(name).map(str::to_owned);
         let [id, client, backend, rule] = ["id", "client", "backend", "rule"].map(text);
         let filter = ConnectionFilter { id, client, backend, rule };
@@ -199,18 +199,18 @@ impl ConnectionQuery {
         Ok(ConnectionQuery { filter, sort: sort.unwrap_or_default(), limit })
     }
 
-    /// The path and the parameters that ask for it, of one node or `everywhere`.
-    pub fn uri(&self, everywhere: bool) -> String {
+    /// The request URI for this query.
+    pub fn uri(&self, all_nodes: bool) -> String {
         let ConnectionFilter { id, client, backend, rule } = &self.filter;
         let sort = serde_json::to_value(self.sort).unwrap_or_default();
         let mut uri = format!("{PATH}?limit={}&sort={}", self.limit, sort.as_str().unwrap_or(""));
         for (name, value) in [("id", id), ("client", client), ("backend", backend), ("rule", rule)]
         {
             if let Some(value) = value {
-                uri.push_str(&format!("&{name}={}", encoded(value)));
+                uri.push_str(&format!("&{name}={}", percent_encode(value)));
             }
         }
-        if everywhere { uri + "&nodes=all" } else { uri }
+        if all_nodes { uri + "&nodes=all" } else { uri }
     }
 }
 
@@ -218,8 +218,8 @@ fn sort_name(text: &str) -> serde::de::value::StrDeserializer<'_, serde::de::val
     serde::de::IntoDeserializer::into_deserializer(text)
 }
 
-/// `text` as the value of a parameter (RFC 3986, section 2.1).
-fn encoded(text: &str) -> String {
+/// Percent-encodes `text` as a parameter value (RFC 3986, section 2.1).
+fn percent_encode(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for byte in text.bytes() {
         match byte {
@@ -233,8 +233,8 @@ fn encoded(text: &str) -> String {
 }
 
 impl ConnectionOrder {
-    /// The largest comes first.
-    pub fn shown_key(self, connection: &Connection) -> f64 {
+    /// The sort key of `connection`. Connections are listed in descending order.
+    pub fn sort_key(self, connection: &Connection) -> f64 {
         let (up, down) = (connection.bytes_up as f64, connection.bytes_down as f64);
         match self {
             ConnectionOrder::Bytes => up + down,
@@ -251,12 +251,12 @@ impl ConnectionOrder {
 mod tests {
     use super::*;
 
-    fn asked(uri: &str) -> Result<ConnectionQuery, CommandError> {
-        ConnectionQuery::of(&Query::of(&uri.parse().unwrap()))
+    fn parse_uri(uri: &str) -> Result<ConnectionQuery, CommandError> {
+        ConnectionQuery::parse(&Query::parse(&uri.parse().unwrap()))
     }
 
     #[test]
-    fn what_a_client_asks_for_is_what_the_node_reads() {
+    fn a_query_round_trips_through_its_uri() {
         let filter = ConnectionFilter {
             id: Some("1f-8c31d2aa".into()),
             client: Some("2001:db8::/32".into()),
@@ -264,15 +264,15 @@ mod tests {
             rule: Some("wéb & more=100%+1".into()),
         };
         let query = ConnectionQuery { filter, sort: ConnectionOrder::Newest, limit: 7 };
-        assert_eq!(asked(&query.uri(true)).unwrap(), query);
-        let plain = asked(PATH).unwrap();
+        assert_eq!(parse_uri(&query.uri(true)).unwrap(), query);
+        let plain = parse_uri(PATH).unwrap();
         assert_eq!((plain.limit, plain.sort), (DEFAULT_LIMIT, ConnectionOrder::Bytes));
         assert_eq!(plain.filter, ConnectionFilter::default());
     }
 
     #[test]
-    fn what_is_not_understood_is_refused_with_a_remedy() {
-        for (query, remedy) in [
+    fn invalid_parameters_are_rejected_with_a_hint() {
+        for (query, hint) in [
             ("clinet=10.0.0.1", "`clinet`"),
             ("client=here", "neither an address nor a network"),
             ("backend=10.0.0.1", "no port"),
@@ -281,17 +281,17 @@ mod tests {
             ("limit=many", "`limit` must be"),
             ("limit=10001", "from 0 to 10000"),
         ] {
-            let refused = asked(&format!("{PATH}?{query}")).unwrap_err();
-            assert!(refused.text().contains(remedy), "{query}: {refused:?}");
+            let error = parse_uri(&format!("{PATH}?{query}")).unwrap_err();
+            assert!(error.text().contains(hint), "{query}: {error:?}");
         }
     }
 
     #[test]
-    fn nobody_ends_all_connections_by_naming_none() {
+    fn an_empty_kill_filter_is_rejected() {
         for body in ["{}", r#"{"rule": null}"#, "", r#"{"clients": "10.0.0.1"}"#, "[]"] {
-            assert!(ConnectionFilter::of_body(body.as_bytes()).is_err(), "{body}");
+            assert!(ConnectionFilter::from_body(body.as_bytes()).is_err(), "{body}");
         }
-        let filter = ConnectionFilter::of_body(br#"{"client": "::ffff:10.0.0.1"}"#).unwrap();
+        let filter = ConnectionFilter::from_body(br#"{"client": "::ffff:10.0.0.1"}"#).unwrap();
         assert_eq!(filter.read().unwrap().client, Some("10.0.0.1/32".parse().unwrap()));
     }
 }

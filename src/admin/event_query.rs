@@ -1,4 +1,4 @@
-//! Which events a request asks for.
+//! The query parameters of the event endpoints.
 
 use std::time::Duration;
 
@@ -7,21 +7,21 @@ use hyper::HeaderMap;
 use super::query::Query;
 use crate::base::events::EventKind;
 
-/// How far back a reader sees that has read nothing yet.
-pub const SINCE: Duration = Duration::from_secs(3600);
-/// Longest wait of one request.
-pub const MOST_WAIT: Duration = Duration::from_secs(30);
+/// The default for `since`.
+pub const DEFAULT_SINCE: Duration = Duration::from_secs(3600);
+/// The maximum for `wait`.
+pub const MAX_WAIT: Duration = Duration::from_secs(30);
 
-/// Which events are wanted.
+/// Selects events.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EventQuery {
-    /// Those behind this place: `next` of an earlier answer, of any node.
+    /// A cursor: the `next` field of an earlier response from any node.
     pub after: Option<String>,
-    /// Without `after`: not older than this.
+    /// The maximum age of events, if there is no cursor.
     pub since: Duration,
-    /// Names of kinds; empty: all.
+    /// Event kinds to include; empty for all.
     pub kinds: Vec<String>,
-    /// How long to wait for the first one.
+    /// How long to wait if no event is available.
     pub wait: Duration,
 }
 
@@ -31,9 +31,9 @@ impl EventQuery {
         self.kinds.is_empty() || self.kinds.iter().any(|wanted| wanted == kind)
     }
 
-    /// Reads it from a request: `after`, `since`, `kind` (some with commas between), `wait`.
-    pub(super) fn of(query: &Query, headers: &HeaderMap) -> Result<EventQuery, String> {
-        let length = |name: &str, default| match query.get(name) {
+    /// Parses the parameters `after`, `since`, `kind` (comma-separated) and `wait`.
+    pub(super) fn parse(query: &Query, headers: &HeaderMap) -> Result<EventQuery, String> {
+        let duration = |name: &str, default| match query.get(name) {
             None => Ok(default),
             Some(text) => humantime::parse_duration(text).map_err(|error| {
                 format!("`{name}={text}` is not a duration such as `20s`: {error}")
@@ -49,13 +49,13 @@ impl EventQuery {
                 all.join(", ")
             ));
         }
-        // A browser that lost its stream says where it was.
+        // A browser sends its last cursor in this header when it reconnects.
         let last = headers.get("last-event-id").and_then(|id| id.to_str().ok());
         Ok(EventQuery {
             after: last.or(query.get("after")).filter(|after| !after.is_empty()).map(str::to_owned),
-            since: length("since", SINCE)?,
+            since: duration("since", DEFAULT_SINCE)?,
             kinds,
-            wait: length("wait", Duration::ZERO)?.min(MOST_WAIT),
+            wait: duration("wait", Duration::ZERO)?.min(MAX_WAIT),
         })
     }
 }
@@ -65,13 +65,13 @@ mod tests {
     use super::*;
 
     fn read(query: &str) -> Result<EventQuery, String> {
-        EventQuery::of(&Query::of(&format!("/?{query}").parse().unwrap()), &HeaderMap::new())
+        EventQuery::parse(&Query::parse(&format!("/?{query}").parse().unwrap()), &HeaderMap::new())
     }
 
     #[test]
-    fn a_query_is_read_and_a_wrong_one_is_refused_with_its_remedy() {
+    fn parses_a_query_and_rejects_invalid_values_with_a_hint() {
         let query = read("since=10m&kind=node_failed,client_banned&wait=5m&after=").unwrap();
-        assert_eq!((query.since, query.wait), (Duration::from_secs(600), MOST_WAIT));
+        assert_eq!((query.since, query.wait), (Duration::from_secs(600), MAX_WAIT));
         assert!(query.wants("client_banned") && !query.wants("backend_up"));
         assert_eq!(query.after, None);
         assert!(read("").unwrap().wants("whatever a later version has"));
@@ -80,10 +80,10 @@ mod tests {
     }
 
     #[test]
-    fn a_browser_goes_on_where_it_was() {
+    fn last_event_id_overrides_the_after_parameter() {
         let mut headers = HeaderMap::new();
         headers.insert("last-event-id", "1.2~3.4".parse().unwrap());
-        let query = Query::of(&"/?after=1.1".parse().unwrap());
-        assert_eq!(EventQuery::of(&query, &headers).unwrap().after.as_deref(), Some("1.2~3.4"));
+        let query = Query::parse(&"/?after=1.1".parse().unwrap());
+        assert_eq!(EventQuery::parse(&query, &headers).unwrap().after.as_deref(), Some("1.2~3.4"));
     }
 }

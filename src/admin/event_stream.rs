@@ -1,4 +1,4 @@
-//! Events as they come: server-sent events (HTML standard, section 9.2).
+//! Streams events as server-sent events (HTML standard, section 9.2).
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -14,14 +14,14 @@ use super::event_query::EventQuery;
 use super::node_api::NodeApi;
 use crate::base::time;
 
-/// So often a stream without events says that it lives.
-const STREAM_WAIT: Duration = Duration::from_secs(15);
-/// Browsers open the next stream after so many milliseconds.
+/// The keepalive interval of an idle stream.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
+/// The reconnection delay for browsers, in milliseconds.
 const RETRY_MS: u32 = 1000;
-/// The name of events among messages of other kinds.
-const NAMED: &str = "event: happened\n";
+/// The event name in a stream that also carries other messages.
+const EVENT_NAME: &str = "event: happened\n";
 
-/// Goes on with what follows `first`, until `ends`: then its reader opens the next one.
+/// Streams `first` and all later events until `ends`, after which the client reconnects.
 pub(super) fn stream(
     api: Arc<dyn NodeApi>,
     query: EventQuery,
@@ -31,20 +31,22 @@ pub(super) fn stream(
     named_stream(api, query, first, ends, "")
 }
 
-/// Those that `query` asks for, among messages of other kinds: as `happened`.
-pub(super) fn among_others(
+/// Streams the events that match `query` under the name `happened`, for merging with another
+/// stream.
+pub(super) fn named_events(
     api: Arc<dyn NodeApi>,
     query: EventQuery,
     ends: Instant,
 ) -> impl Stream<Item = Result<Frame<Bytes>, Infallible>> {
     let begin = async move {
-        // Other messages do not wait until all nodes have answered, and so there is nobody left to tell of a wrong place.
+        // The response has already started, so an invalid cursor cannot be reported. Ignore it
+        // instead.
         let from_now = EventQuery { after: None, ..query.clone() };
         let first = match api.events(&query).await {
             Ok(first) => first,
             Err(_) => api.events(&from_now).await.ok()?,
         };
-        Some(named_stream(api, query, first, ends, NAMED))
+        Some(named_stream(api, query, first, ends, EVENT_NAME))
     };
     once(begin).filter_map(ready).flatten()
 }
@@ -56,9 +58,9 @@ fn named_stream(
     ends: Instant,
     name: &'static str,
 ) -> impl Stream<Item = Result<Frame<Bytes>, Infallible>> {
-    let begin = format!("retry: {RETRY_MS}\n\n{}", written(&first, name));
+    let begin = format!("retry: {RETRY_MS}\n\n{}", encode(&first, name));
     let begin = Frame::data(Bytes::from(begin));
-    let query = EventQuery { after: Some(first.next), wait: STREAM_WAIT, ..query };
+    let query = EventQuery { after: Some(first.next), wait: KEEPALIVE_INTERVAL, ..query };
     unfold((api, query, Some(begin), ends), move |(api, mut query, begin, ends)| async move {
         if let Some(begin) = begin {
             return Some((Ok(begin), (api, query, None, ends)));
@@ -66,19 +68,20 @@ fn named_stream(
         if time::now() >= ends {
             return None;
         }
-        let asked = time::now();
+        let started = time::now();
         let events = timeout_at(ends.into(), api.events(&query)).await.ok()?.ok()?;
-        // A node that ends waits for no event, and so does its stream.
-        let over = events.events.is_empty() && time::now() - asked < STREAM_WAIT / 2;
-        let ends = if over { asked } else { ends };
-        let frame = Frame::data(Bytes::from(written(&events, name)));
+        // A node that is shutting down returns early without events. End the stream then.
+        let is_shutting_down =
+            events.events.is_empty() && time::now() - started < KEEPALIVE_INTERVAL / 2;
+        let ends = if is_shutting_down { started } else { ends };
+        let frame = Frame::data(Bytes::from(encode(&events, name)));
         query.after = Some(events.next);
         Some((Ok(frame), (api, query, None, ends)))
     })
 }
 
-/// Both in one, until the first of them ends.
-pub(super) fn joined<T: Send>(
+/// Merges two streams until either ends.
+pub(super) fn merge<T: Send>(
     one: impl Stream<Item = T> + Send,
     other: impl Stream<Item = T> + Send,
 ) -> impl Stream<Item = T> + Send {
@@ -87,15 +90,15 @@ pub(super) fn joined<T: Send>(
     select(one, other).take_while(|item| ready(item.is_some())).filter_map(ready)
 }
 
-/// One message each. The id is where to go on: that of the last one, as all are sent together.
-fn written(events: &Events, name: &str) -> String {
+/// Encodes one message per event, followed by the cursor of the whole batch as the ID.
+fn encode(events: &Events, name: &str) -> String {
     let mut out = String::new();
     for event in &events.events {
-        // The types of the API always serialize; JSON has no line feed of its own.
+        // The API types always serialize, and compact JSON contains no newlines.
         let data = serde_json::to_string(event).unwrap_or_default();
-        // Alone without a name: browsers give those that have one to nobody who has not asked for it.
+        // The plain event stream uses no name, because `onmessage` only receives unnamed events.
         out += &format!("{name}data: {data}\n\n");
     }
-    // An id without data is no message, and is kept all the same.
+    // An ID without data dispatches no message, but the browser still stores it.
     out + &format!("id: {}\n\n", events.next)
 }

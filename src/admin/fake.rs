@@ -1,4 +1,4 @@
-//! A fake node: the values that the tests of this module show.
+//! A fake node with fixed values, for the tests of this module.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,15 +9,15 @@ use serde_json::value::RawValue;
 use tokio::sync::watch;
 
 use super::api_types::{
-    Backend, BackendOverride, Backends, Ban, Bans, CertificateStatus, Circuit, ConfigStatus, Event,
-    Events, FromNodes, GossipStatus, Limit, Limits, Member, Members, NodeAnswer, NodeMissing,
-    Opinion, PeerLink, PeerLinks, Rule, Rules, Status, TicketStatus,
+    Backend, BackendOverride, Backends, Ban, Bans, CertificateStatus, CheckResult, Circuit,
+    ConfigStatus, Event, Events, FromNodes, GossipStatus, Limit, Limits, Member, Members,
+    NodeAnswer, NodeMissing, PeerLink, PeerLinks, Rule, Rules, Status, TicketStatus,
 };
 use super::commands::{Command, CommandError};
 use super::connections::AboutConnections;
 use super::event_query::EventQuery;
 use super::limited_clients::{ClientFilter, LimitedClient, LimitedClients};
-use super::node_api::{NodeApi, Waiting};
+use super::node_api::{ApiFuture, NodeApi};
 use super::overview::{Overview, Plots};
 use super::shown_config::{ConfigQuery, ShownConfig};
 use super::views::View;
@@ -44,7 +44,7 @@ pub(crate) struct FakeNode {
 }
 
 impl FakeNode {
-    /// A node of three, one of them failed, with a rule, two backends and a limit.
+    /// One node of a three-node cluster with one failed member, a rule, two backends and a limit.
     pub(crate) fn busy() -> Self {
         FakeNode {
             status: Status {
@@ -232,8 +232,8 @@ fn backend(ip: &str, state: &str, active: u64, connect_failures: u64) -> Backend
     }
 }
 
-fn opinion(verdict: &str, since_s: f64) -> Opinion {
-    Opinion { verdict: verdict.into(), since_s, streak: 9, latency_ms: Some(0.7), seq: 1 }
+fn opinion(verdict: &str, since_s: f64) -> CheckResult {
+    CheckResult { verdict: verdict.into(), since_s, streak: 9, latency_ms: Some(0.7), seq: 1 }
 }
 
 impl NodeApi for FakeNode {
@@ -261,7 +261,7 @@ impl NodeApi for FakeNode {
         self.bans.clone()
     }
 
-    fn limited_clients(&self, filter: ClientFilter) -> Waiting<'_, LimitedClients> {
+    fn limited_clients(&self, filter: ClientFilter) -> ApiFuture<'_, LimitedClients> {
         let client = LimitedClient { client: format!("{filter:?}"), ..LimitedClient::default() };
         let shown = LimitedClients { clients: vec![client], ..LimitedClients::default() };
         Box::pin(async { shown })
@@ -276,7 +276,7 @@ impl NodeApi for FakeNode {
         }
     }
 
-    fn view_of_all(&self, view: View) -> Waiting<'_, FromNodes<Box<RawValue>>> {
+    fn view_of_all(&self, view: View) -> ApiFuture<'_, FromNodes<Box<RawValue>>> {
         Box::pin(async move {
             let answer = self.view(view).unwrap();
             let missing = NodeMissing { node: "n2".into(), why: "is asleep".into() };
@@ -285,12 +285,12 @@ impl NodeApi for FakeNode {
         })
     }
 
-    fn peer_links(&self) -> Waiting<'_, PeerLinks> {
+    fn peer_links(&self) -> ApiFuture<'_, PeerLinks> {
         let link = PeerLink { node: "n2".into(), asked: true, ..PeerLink::default() };
         Box::pin(std::future::ready(PeerLinks { peers: vec![link], absent: Vec::new() }))
     }
 
-    fn events<'a>(&'a self, query: &'a EventQuery) -> Waiting<'a, Result<Events, String>> {
+    fn events<'a>(&'a self, query: &'a EventQuery) -> ApiFuture<'a, Result<Events, String>> {
         Box::pin(async move {
             match query.after.as_deref() {
                 None => Ok(Events { next: "1".into(), ..self.events.clone() }),
@@ -306,7 +306,7 @@ impl NodeApi for FakeNode {
         receiver
     }
 
-    fn overview_plots(&self) -> Waiting<'_, Plots> {
+    fn overview_plots(&self) -> ApiFuture<'_, Plots> {
         Box::pin(async { Plots::new() })
     }
 
@@ -317,13 +317,13 @@ impl NodeApi for FakeNode {
     fn about_connections(
         &self,
         asked: AboutConnections,
-        everywhere: bool,
-    ) -> Waiting<'_, Result<Box<RawValue>, CommandError>> {
-        let answer = serde_json::json!({ "asked": asked, "everywhere": everywhere });
+        all_nodes: bool,
+    ) -> ApiFuture<'_, Result<Box<RawValue>, CommandError>> {
+        let answer = serde_json::json!({ "asked": asked, "everywhere": all_nodes });
         Box::pin(async move { Ok(serde_json::value::to_raw_value(&answer).unwrap()) })
     }
 
-    fn run_command(&self, command: Command) -> Waiting<'_, Result<String, CommandError>> {
+    fn run_command(&self, command: Command) -> ApiFuture<'_, Result<String, CommandError>> {
         let done = match &self.command_error {
             Some(error) => Err(error.clone()),
             None => {

@@ -1,11 +1,11 @@
-//! Authorization of requests: the bearer token and, for changing calls on loopback, protection
-//! against pages that a browser on this machine has open.
+//! Request authorization: the bearer token, and protection of a loopback listener against websites
+//! that are open in a browser on the same host.
 //!
-//! A page on the Internet can make a browser send requests to `127.0.0.1` (with its own `Origin`),
-//! and by DNS rebinding even have them look like its own (with its own name in `Host`). Neither
-//! header can be set by a script, so a call whose `Host` is not this machine's, or whose `Origin`
-//! is not this very listener, is refused. Behind a proxy a page has the proxy's origin, which counts as
-//! the listener's own only where the configuration names it.
+//! A website can make a browser send requests to `127.0.0.1` with the site's `Origin`. With DNS
+//! rebinding, the requests even appear same-origin, with the site's name in `Host`. Scripts can set
+//! neither header, so the guard rejects changes whose `Host` is not this host or whose `Origin` is
+//! not this listener. The origin of a reverse proxy is accepted only if it is listed in
+//! `admin.trusted_origins`.
 
 mod rotation;
 
@@ -24,62 +24,64 @@ pub use rotation::CurrentGuard;
 /// The rules that a request must pass.
 #[derive(Clone, Debug)]
 pub struct Guard {
-    /// Digest of the token: comparing digests takes the same time for every guess, whatever its
-    /// length, and the token itself is not kept.
+    /// The SHA-256 digest of the token. Comparing digests takes constant time for any input length,
+    /// and avoids storing the token.
     token: Option<Digest>,
-    /// Of browsers that have shown it.
+    /// Browser sessions, if a token is required.
     sessions: Option<Sessions>,
-    /// Origins of proxies in front, in lower case.
+    /// The origins of trusted reverse proxies, in lowercase.
     trusted: Vec<String>,
 }
 
-/// Why a request is refused.
+/// The reason for rejecting a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum Rejection {
     /// A token is required and none was sent.
     NoToken,
     /// A wrong token was sent.
     WrongToken,
     /// `Host` names another host, as it does in a DNS rebinding attack.
     ForeignHost,
-    /// A changing call from a page of another origin.
+    /// A change requested by a page of another origin.
     ForeignOrigin,
-    /// A changing call from another machine to a node that has no token.
-    TokenNeeded,
-    /// A changing call of a page that came from another machine without TLS.
+    /// A change requested from another host while no token is configured.
+    TokenNotConfigured,
+    /// A change requested by a browser on another host without TLS.
     NoTls,
-    /// A call without TLS from another machine to a listener that has it.
-    Careless,
-    /// A changing call with a session's cookie, and not from its own page.
-    CookieAlone,
-    /// A changing call of a page that came through a proxy.
+    /// A plaintext request from another host to a listener that supports TLS.
+    TlsRequired,
+    /// A change with a session cookie but without the session's change token.
+    MissingChangeToken,
+    /// A page loaded through a proxy that is not trusted.
     UnknownProxy,
 }
 
-impl Refusal {
-    /// What was wrong and how to correct it.
+impl Rejection {
+    /// The error message, with a hint.
     pub fn text(self) -> &'static str {
         match self {
-            Refusal::NoToken => {
+            Rejection::NoToken => {
                 "a token is required: send `Authorization: Bearer …` with the content of \
                  admin.token_file"
             }
-            Refusal::WrongToken => {
+            Rejection::WrongToken => {
                 "the token does not match admin.token_file; a change to that file takes effect \
                  within 2 seconds"
             }
-            Refusal::ForeignHost => {
+            Rejection::ForeignHost => {
                 "the Host header does not name this host; use 127.0.0.1 or localhost, or set \
                  admin.token_file and list the proxy in admin.trusted_origins"
             }
-            Refusal::ForeignOrigin => "cross-origin requests are not allowed",
-            Refusal::TokenNeeded => {
+            Rejection::ForeignOrigin => "cross-origin requests are not allowed",
+            Rejection::TokenNotConfigured => {
                 "changes from other hosts require a token: set admin.token_file"
             }
-            Refusal::NoTls => "changes from a browser on another host require TLS: set admin.tls",
-            Refusal::Careless => "this listener requires TLS: use `https://`",
-            Refusal::CookieAlone => "this session is not authorized to make changes: sign in again",
-            Refusal::UnknownProxy => {
+            Rejection::NoTls => "changes from a browser on another host require TLS: set admin.tls",
+            Rejection::TlsRequired => "this listener requires TLS: use `https://`",
+            Rejection::MissingChangeToken => {
+                "this session is not authorized to make changes: sign in again"
+            }
+            Rejection::UnknownProxy => {
                 "it was loaded through a proxy whose origin is not in admin.trusted_origins"
             }
         }
@@ -96,13 +98,13 @@ impl Guard {
         }
     }
 
-    /// Takes pages of these `origins` for the node's own: proxies in front serve them.
+    /// Treats pages from `origins`, which are reverse proxies, as same-origin.
     pub fn trusting(self, origins: Vec<String>) -> Self {
         Guard { trusted: origins, ..self }
     }
 
-    /// Whether the request is that of a page which a trusted proxy serves over TLS.
-    pub fn is_secure_outside(&self, headers: &HeaderMap) -> bool {
+    /// Whether the request comes from a page that a trusted proxy serves over HTTPS.
+    pub fn is_behind_https_proxy(&self, headers: &HeaderMap) -> bool {
         let origin = single_value(headers, ORIGIN).unwrap_or_default();
         self.trusts(origin) && origin.starts_with("https://")
     }
@@ -111,17 +113,17 @@ impl Guard {
         self.trusted.iter().any(|trusted| trusted == origin)
     }
 
-    /// Whether `host[:port]` is the name of a trusted proxy, which has passed it on.
+    /// Whether `host[:port]` is the name of a trusted proxy, which may forward its own `Host`.
     fn is_trusted_host(&self, host: &str) -> bool {
         let names = self.trusted.iter().filter_map(|origin| origin.split_once("://"));
         names.map(|(_, of)| without_port(of)).any(|of| of.eq_ignore_ascii_case(without_port(host)))
     }
 
-    fn is_own_page(&self, origin: &str, link: Link, host: &str) -> bool {
+    fn is_same_origin(&self, origin: &str, link: Link, host: &str) -> bool {
         is_origin(origin, link, host) || self.trusts(origin)
     }
 
-    /// The sessions of browsers; `None`: no token is needed.
+    /// Browser sessions; `None` if no token is required.
     pub fn sessions(&self) -> Option<&Sessions> {
         self.sessions.as_ref()
     }
@@ -131,101 +133,103 @@ impl Guard {
     ///
     /// # Errors
     /// `Host` is another name.
-    pub fn authorize_reading(&self, link: Link, headers: &HeaderMap) -> Result<(), Refusal> {
+    pub fn authorize_reading(&self, link: Link, headers: &HeaderMap) -> Result<(), Rejection> {
         // Browsers always send `Host`, so a request without it does not come from a website.
         if self.token.is_some() || !link.is_local() || !headers.contains_key(HOST) {
             return Ok(());
         }
         match single_value(headers, HOST) {
             Some(host) if host.is_empty() || is_loopback_host(host) || is_address(host) => Ok(()),
-            _ => Err(Refusal::ForeignHost),
+            _ => Err(Rejection::ForeignHost),
         }
     }
 
-    /// Whether the request is a browser's that has shown the token.
+    /// Whether the request has a valid session cookie.
     pub fn has_session(&self, headers: &HeaderMap, now: u64) -> bool {
-        self.sessions.as_ref().is_some_and(|sessions| sessions.holds(headers, now))
+        self.sessions.as_ref().is_some_and(|sessions| sessions.is_valid(headers, now))
     }
 
-    /// Checks the token; for everything but the probes.
+    /// Checks the bearer token.
     ///
     /// # Errors
-    /// The reason why this request is refused.
-    pub fn authenticate(&self, headers: &HeaderMap) -> Result<(), Refusal> {
+    /// The reason for rejecting the request.
+    pub fn authenticate(&self, headers: &HeaderMap) -> Result<(), Rejection> {
         let Some(token) = &self.token else { return Ok(()) };
-        let given = single_value(headers, AUTHORIZATION).ok_or(Refusal::NoToken)?;
-        let (scheme, given) = given.split_once(' ').ok_or(Refusal::NoToken)?;
+        let given = single_value(headers, AUTHORIZATION).ok_or(Rejection::NoToken)?;
+        let (scheme, given) = given.split_once(' ').ok_or(Rejection::NoToken)?;
         if !scheme.eq_ignore_ascii_case("bearer") {
-            return Err(Refusal::NoToken);
+            return Err(Rejection::NoToken);
         }
         let given = digest::digest(&SHA256, given.trim().as_bytes());
-        verify_slices_are_equal(token.as_ref(), given.as_ref()).map_err(|_| Refusal::WrongToken)
+        verify_slices_are_equal(token.as_ref(), given.as_ref()).map_err(|_| Rejection::WrongToken)
     }
 
-    /// Why a page can change nothing that came over `link` and says to be of `origin`; `None`: it can.
+    /// Why a page from `origin` that was loaded over `link` cannot make changes; `None` if it can.
     pub fn read_only(
         &self,
         link: Link,
         headers: &HeaderMap,
         origin: Option<&str>,
-    ) -> Option<Refusal> {
+    ) -> Option<Rejection> {
         let host = single_value(headers, HOST).unwrap_or_default();
-        let foreign = origin.is_some_and(|origin| !self.is_own_page(origin, link, host));
-        self.refused_link(link).or(foreign.then_some(Refusal::UnknownProxy))
+        let foreign = origin.is_some_and(|origin| !self.is_same_origin(origin, link, host));
+        self.check_link(link).or(foreign.then_some(Rejection::UnknownProxy))
     }
 
-    fn refused_link(&self, link: Link) -> Option<Refusal> {
+    fn check_link(&self, link: Link) -> Option<Rejection> {
         match &self.token {
             _ if link.is_local() => None,
-            None => Some(Refusal::TokenNeeded),
-            Some(_) => (!link.secure).then_some(Refusal::NoTls),
+            None => Some(Rejection::TokenNotConfigured),
+            Some(_) => (!link.secure).then_some(Rejection::NoTls),
         }
     }
 
-    /// Checks a call that changes something and has a session in place of the token: the browser sends
-    /// its cookie whoever's page asks.
+    /// Authorizes a change that is authenticated by a session. Browsers attach the cookie
+    /// regardless of which page sends the request, so this also checks the origin and the change
+    /// token.
     ///
     /// # Errors
-    /// The reason why this call is refused.
+    /// The reason for rejecting the request.
     pub fn authorize_page_change(
         &self,
         link: Link,
         headers: &HeaderMap,
         now: u64,
-    ) -> Result<(), Refusal> {
-        let host = single_value(headers, HOST).ok_or(Refusal::ForeignHost)?;
-        let origin = single_value(headers, ORIGIN).ok_or(Refusal::ForeignOrigin)?;
-        if !self.is_own_page(origin, link, host) {
-            return Err(Refusal::ForeignOrigin);
+    ) -> Result<(), Rejection> {
+        let host = single_value(headers, HOST).ok_or(Rejection::ForeignHost)?;
+        let origin = single_value(headers, ORIGIN).ok_or(Rejection::ForeignOrigin)?;
+        if !self.is_same_origin(origin, link, host) {
+            return Err(Rejection::ForeignOrigin);
         }
-        if let Some(refusal) = self.refused_link(link) {
-            return Err(refusal);
+        if let Some(rejection) = self.check_link(link) {
+            return Err(rejection);
         }
-        let shown =
+        let presented =
             self.sessions.as_ref().is_some_and(|sessions| sessions.may_change(headers, now));
-        if shown { Ok(()) } else { Err(Refusal::CookieAlone) }
+        if presented { Ok(()) } else { Err(Rejection::MissingChangeToken) }
     }
 
-    /// Checks a call that changes something, after [`Guard::authenticate`].
+    /// Authorizes a change. Call [`Guard::authenticate`] first.
     ///
     /// # Errors
-    /// The reason why this call is refused.
-    pub fn authorize_change(&self, link: Link, headers: &HeaderMap) -> Result<(), Refusal> {
+    /// The reason for rejecting the request.
+    pub fn authorize_change(&self, link: Link, headers: &HeaderMap) -> Result<(), Rejection> {
         if !link.is_local() {
-            return if self.token.is_some() { Ok(()) } else { Err(Refusal::TokenNeeded) };
+            return if self.token.is_some() { Ok(()) } else { Err(Rejection::TokenNotConfigured) };
         }
-        let host = single_value(headers, HOST).ok_or(Refusal::ForeignHost)?;
+        let host = single_value(headers, HOST).ok_or(Rejection::ForeignHost)?;
         if !is_loopback_host(host) && !self.is_trusted_host(host) {
-            return Err(Refusal::ForeignHost);
+            return Err(Rejection::ForeignHost);
         }
         if !headers.contains_key(ORIGIN) {
             return Ok(());
         }
-        if single_value(headers, ORIGIN).is_some_and(|origin| self.is_own_page(origin, link, host))
+        if single_value(headers, ORIGIN)
+            .is_some_and(|origin| self.is_same_origin(origin, link, host))
         {
             Ok(())
         } else {
-            Err(Refusal::ForeignOrigin)
+            Err(Rejection::ForeignOrigin)
         }
     }
 }
@@ -237,13 +241,13 @@ fn single_value(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
     if values.next().is_some() { None } else { first.to_str().ok() }
 }
 
-/// Whether `origin` is that of the page which `host` serves over `link`.
+/// Whether `origin` matches `host` and the scheme of `link`.
 fn is_origin(origin: &str, link: Link, host: &str) -> bool {
     let scheme = if link.secure { "https://" } else { "http://" };
     origin.strip_prefix(scheme).is_some_and(|from| from.eq_ignore_ascii_case(host))
 }
 
-/// Whether `host[:port]` is an address: no name leads elsewhere.
+/// Whether `host[:port]` is an IP address, which cannot be rebound.
 fn is_address(host: &str) -> bool {
     let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     host.parse::<SocketAddr>().is_ok() || bare.parse::<IpAddr>().is_ok()
@@ -256,7 +260,8 @@ fn without_port(host: &str) -> &str {
     }
 }
 
-/// Whether `host[:port]` is a loopback address or name. Any port: it may be forwarded.
+/// Whether `host[:port]` is a loopback address or `localhost`. Any port is accepted, because it may
+/// be forwarded.
 fn is_loopback_host(host: &str) -> bool {
     if let Ok(address) = host.parse::<SocketAddr>() {
         return address.ip().to_canonical().is_loopback();
@@ -271,7 +276,7 @@ fn is_loopback_host(host: &str) -> bool {
 mod tests {
     use hyper::header::{COOKIE, HeaderValue};
 
-    use super::super::session::CHANGE;
+    use super::super::session::CHANGE_HEADER;
     use super::*;
 
     const LOOPBACK: &str = "127.0.0.1:9900";
@@ -288,32 +293,32 @@ mod tests {
         headers
     }
 
-    fn change(host: &str, origin: Option<&str>) -> Result<(), Refusal> {
+    fn change(host: &str, origin: Option<&str>) -> Result<(), Rejection> {
         let mut pairs = vec![(HOST, host)];
         pairs.extend(origin.map(|origin| (ORIGIN, origin)));
         Guard::new(None).authorize_change(link(LOOPBACK, false), &headers(&pairs))
     }
 
     #[test]
-    fn only_the_very_token_is_let_in() {
+    fn accepts_only_the_exact_token() {
         let guard = Guard::new(Some("s3cret"));
-        let ask = |value: &str| guard.authenticate(&headers(&[(AUTHORIZATION, value)]));
-        assert_eq!(ask("Bearer s3cret"), Ok(()));
-        assert_eq!(ask("bearer s3cret"), Ok(()));
+        let authenticate = |value: &str| guard.authenticate(&headers(&[(AUTHORIZATION, value)]));
+        assert_eq!(authenticate("Bearer s3cret"), Ok(()));
+        assert_eq!(authenticate("bearer s3cret"), Ok(()));
         for wrong in ["Bearer s3cre", "Bearer s3cret1", "Bearer S3cret", "Bearer  "] {
-            assert_eq!(ask(wrong), Err(Refusal::WrongToken), "{wrong}");
+            assert_eq!(authenticate(wrong), Err(Rejection::WrongToken), "{wrong}");
         }
         for none in ["s3cret", "Basic s3cret", "Bearer", ""] {
-            assert_eq!(ask(none), Err(Refusal::NoToken), "{none}");
+            assert_eq!(authenticate(none), Err(Rejection::NoToken), "{none}");
         }
-        assert_eq!(guard.authenticate(&HeaderMap::new()), Err(Refusal::NoToken));
+        assert_eq!(guard.authenticate(&HeaderMap::new()), Err(Rejection::NoToken));
         let two = headers(&[(AUTHORIZATION, "Bearer s3cret"), (AUTHORIZATION, "Bearer x")]);
-        assert_eq!(guard.authenticate(&two), Err(Refusal::NoToken));
+        assert_eq!(guard.authenticate(&two), Err(Rejection::NoToken));
         assert_eq!(Guard::new(None).authenticate(&HeaderMap::new()), Ok(()));
     }
 
     #[test]
-    fn a_name_rebound_to_loopback_changes_nothing() {
+    fn dns_rebinding_cannot_make_changes() {
         for own in
             ["127.0.0.1:9900", "localhost", "LOCALHOST:1", "[::1]:9900", "[::1]", "127.9.9.9"]
         {
@@ -322,17 +327,17 @@ mod tests {
         for foreign in
             ["evil.example:9900", "localhost.evil.example", "10.0.0.1", "", "127.0.0.1.nip.io"]
         {
-            assert_eq!(change(foreign, None), Err(Refusal::ForeignHost), "{foreign}");
+            assert_eq!(change(foreign, None), Err(Rejection::ForeignHost), "{foreign}");
         }
         let none = Guard::new(None).authorize_change(link(LOOPBACK, false), &HeaderMap::new());
-        assert_eq!(none, Err(Refusal::ForeignHost));
+        assert_eq!(none, Err(Rejection::ForeignHost));
     }
 
     #[test]
-    fn a_session_changes_things_from_its_own_page_alone() {
+    fn a_session_allows_changes_only_from_the_same_origin() {
         let guard = Guard::new(Some("s3cret"));
         let session = guard.sessions().unwrap().begin(0, true);
-        let (cookie, change) = (session.cookie, HeaderName::from_static(CHANGE));
+        let (cookie, change) = (session.cookie, HeaderName::from_static(CHANGE_HEADER));
         let own = [(HOST, "node1:9900"), (COOKIE, &*cookie), (change, &*session.change)];
         let change = |local: &str, secure, origin: &str| {
             let mut headers = headers(&own);
@@ -340,22 +345,22 @@ mod tests {
             guard.authorize_page_change(link(local, secure), &headers, 0)
         };
         assert_eq!(change("10.0.0.1:9900", true, "https://node1:9900"), Ok(()));
-        assert_eq!(change("10.0.0.1:9900", false, "http://node1:9900"), Err(Refusal::NoTls));
+        assert_eq!(change("10.0.0.1:9900", false, "http://node1:9900"), Err(Rejection::NoTls));
         assert_eq!(change(LOOPBACK, false, "http://node1:9900"), Ok(()));
         for foreign in ["https://node1", "http://node1:9900", "https://evil.example", "null", ""] {
             assert_eq!(
                 change("10.0.0.1:9900", true, foreign),
-                Err(Refusal::ForeignOrigin),
+                Err(Rejection::ForeignOrigin),
                 "{foreign}"
             );
         }
         let none = headers(&[(HOST, "node1:9900")]);
         let none = guard.authorize_page_change(link(LOOPBACK, true), &none, 0);
-        assert_eq!(none, Err(Refusal::ForeignOrigin));
+        assert_eq!(none, Err(Rejection::ForeignOrigin));
     }
 
     #[test]
-    fn a_name_rebound_to_loopback_reads_nothing_that_no_token_guards() {
+    fn dns_rebinding_cannot_read_a_listener_without_a_token() {
         let read = |guard: &Guard, local, host: &str| {
             guard.authorize_reading(link(local, false), &headers(&[(HOST, host)]))
         };
@@ -363,33 +368,33 @@ mod tests {
         for own in ["127.0.0.1:9900", "localhost:1", "10.0.0.1:9900", "[::1]:9900", "10.0.0.1"] {
             assert_eq!(read(&open, LOOPBACK, own), Ok(()), "{own}");
         }
-        assert_eq!(read(&open, LOOPBACK, "evil.example:9900"), Err(Refusal::ForeignHost));
+        assert_eq!(read(&open, LOOPBACK, "evil.example:9900"), Err(Rejection::ForeignHost));
         assert_eq!(read(&guarded, LOOPBACK, "node1:9900"), Ok(()));
     }
 
     #[test]
-    fn a_page_of_another_origin_changes_nothing() {
+    fn cross_origin_changes_are_rejected() {
         assert_eq!(change("localhost:9900", Some("http://localhost:9900")), Ok(()));
         for foreign in
             ["http://evil.example", "http://localhost:3000", "null", "https://localhost:9900"]
         {
-            let refused = change("localhost:9900", Some(foreign));
-            assert_eq!(refused, Err(Refusal::ForeignOrigin), "{foreign}");
+            let rejected = change("localhost:9900", Some(foreign));
+            assert_eq!(rejected, Err(Rejection::ForeignOrigin), "{foreign}");
         }
     }
 
     #[test]
-    fn a_page_behind_a_proxy_changes_things_where_the_proxy_is_trusted() {
+    fn a_page_behind_a_trusted_proxy_can_make_changes() {
         let (own, local) = ("https://ops.example", link(LOOPBACK, false));
         let guard = Guard::new(Some("s3cret")).trusting(vec![own.to_owned()]);
         let session = guard.sessions().unwrap().begin(0, true);
         let change = |host: &str, origin: &str| {
-            let shown = HeaderName::from_static(CHANGE);
+            let presented = HeaderName::from_static(CHANGE_HEADER);
             let all = [
                 (HOST, host),
                 (ORIGIN, origin),
                 (COOKIE, &session.cookie),
-                (shown, &session.change),
+                (presented, &session.change),
             ];
             let headers = headers(&all);
             let (page, call) = (
@@ -397,35 +402,36 @@ mod tests {
                 guard.authorize_change(local, &headers),
             );
             assert_eq!(guard.read_only(local, &headers, Some(origin)).is_none(), page.is_ok());
-            assert_eq!(guard.is_secure_outside(&headers), origin == own);
+            assert_eq!(guard.is_behind_https_proxy(&headers), origin == own);
             (page, call)
         };
-        // What nginx sends by itself, and what it sends when it is told to pass on the name.
+        // The `Host` that nginx sends by default, and the ones it sends when it preserves the
+        // header.
         for host in [LOOPBACK, "ops.example", "ops.example:443"] {
             assert_eq!(change(host, own), (Ok(()), Ok(())), "{host}");
             for foreign in ["https://evil.example", "https://ops.example:8443", "null"] {
-                let refused = Err(Refusal::ForeignOrigin);
-                assert_eq!(change(host, foreign), (refused, refused), "{host} {foreign}");
+                let rejected = Err(Rejection::ForeignOrigin);
+                assert_eq!(change(host, foreign), (rejected, rejected), "{host} {foreign}");
             }
         }
         // A name rebound to loopback.
-        assert_eq!(change("evil.example", "http://evil.example").1, Err(Refusal::ForeignHost));
+        assert_eq!(change("evil.example", "http://evil.example").1, Err(Rejection::ForeignHost));
     }
 
     #[test]
-    fn a_page_that_came_through_an_unknown_proxy_says_that_it_only_reads() {
+    fn a_page_behind_an_unknown_proxy_is_read_only() {
         let (guard, local) = (Guard::new(None), link(LOOPBACK, false));
-        let said = |origin| guard.read_only(local, &headers(&[(HOST, LOOPBACK)]), origin);
-        assert_eq!(said(Some("https://ops.example")), Some(Refusal::UnknownProxy));
-        assert_eq!(said(Some("http://127.0.0.1:9900")), None);
-        assert_eq!(said(None), None);
+        let read_only = |origin| guard.read_only(local, &headers(&[(HOST, LOOPBACK)]), origin);
+        assert_eq!(read_only(Some("https://ops.example")), Some(Rejection::UnknownProxy));
+        assert_eq!(read_only(Some("http://127.0.0.1:9900")), None);
+        assert_eq!(read_only(None), None);
     }
 
     #[test]
-    fn from_another_machine_nothing_changes_without_a_token() {
+    fn remote_changes_require_a_token() {
         let outside = link("10.0.0.1:9900", false);
         let change = |guard: Guard| guard.authorize_change(outside, &HeaderMap::new());
-        assert_eq!(change(Guard::new(None)), Err(Refusal::TokenNeeded));
+        assert_eq!(change(Guard::new(None)), Err(Rejection::TokenNotConfigured));
         assert_eq!(change(Guard::new(Some("t"))), Ok(()));
     }
 }

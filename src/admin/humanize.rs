@@ -1,10 +1,10 @@
-//! Numbers in the form that people read fastest: `3m12s`, `10.0 MiB`, `1.25M`.
+//! Human-readable formatting of numbers: `3m12s`, `10.0 MiB`, `1.25M`.
 
 use std::cmp::Ordering;
 
 /// A duration in seconds, with at most two units: `0s`, `42s`, `3m12s`, `2d4h`.
 pub fn seconds(seconds: f64) -> String {
-    // A cast saturates, and takes NaN for 0.
+    // The cast saturates and converts NaN to 0.
     let whole = seconds.max(0.0) as u64;
     let (minutes, hours, days) = (whole / 60, whole / 3_600, whole / 86_400);
     let two = |large: u64, unit: char, small: u64, lesser: char| {
@@ -25,7 +25,7 @@ pub fn bytes(bytes: u64) -> String {
     }
     let (mut size, mut unit) = (bytes as f64 / 1024.0, "KiB");
     for larger in ["MiB", "GiB", "TiB", "PiB", "EiB"] {
-        // What would be rounded to 1024.0 is 1.0 of the next.
+        // Use the next unit if the value would round to 1024.0.
         if size < 1023.95 {
             break;
         }
@@ -34,26 +34,26 @@ pub fn bytes(bytes: u64) -> String {
     format!("{size:.1} {unit}")
 }
 
-/// A count: exact up to five digits, then three significant ones.
+/// A count: exact up to five digits, then with three significant digits.
 pub fn count(count: u64) -> String {
     if count < 100_000 {
         return count.to_string();
     }
-    let (mut figure, mut unit) = (count as f64 / 1e3, 'k');
+    let (mut value, mut unit) = (count as f64 / 1e3, 'k');
     for larger in ['M', 'G', 'T', 'P', 'E'] {
-        if figure < 999.5 {
+        if value < 999.5 {
             break;
         }
-        (figure, unit) = (figure / 1e3, larger);
+        (value, unit) = (value / 1e3, larger);
     }
-    match figure {
+    match value {
         f if f < 9.995 => format!("{f:.2}{unit}"),
         f if f < 99.95 => format!("{f:.1}{unit}"),
         f => format!("{f:.0}{unit}"),
     }
 }
 
-/// A rate or burst: whole when it is whole.
+/// A rate or burst, without decimals if it is an integer.
 pub fn rate(value: f64) -> String {
     if value.fract() == 0.0 && (0.0..1e15).contains(&value) {
         count(value as u64)
@@ -77,7 +77,7 @@ pub fn limit(written: &str, per_second: f64) -> String {
     format!("{} per {unit}", (count * 1000.0).round() / 1000.0)
 }
 
-/// Names separated by commas; beyond the first ten, only their number.
+/// Comma-separated names. Names after the first ten are only counted.
 pub fn list(names: &[String]) -> String {
     const MAX_NAMES: usize = 10;
     match names.split_at_checked(MAX_NAMES) {
@@ -88,12 +88,12 @@ pub fn list(names: &[String]) -> String {
     }
 }
 
-/// The order of names as people count, digits as numbers and the rest by its letters: `lb-2` stands before
-/// `lb-10`, `10.0.0.9` before `10.0.0.10`.
+/// Natural sort order, which compares runs of digits as numbers: `lb-2` sorts before `lb-10`, and
+/// `10.0.0.9` before `10.0.0.10`.
 pub fn natural_order(one: &str, other: &str) -> Ordering {
     let (mut a, mut b) = (one, other);
     loop {
-        let order = match (number(a), number(b)) {
+        let order = match (split_number(a), split_number(b)) {
             // Without leading zeros the longer one is greater.
             ((Some(first), rest_a), (Some(second), rest_b)) => {
                 (a, b) = (rest_a, rest_b);
@@ -102,7 +102,7 @@ pub fn natural_order(one: &str, other: &str) -> Ordering {
             _ => {
                 let (mut rest_a, mut rest_b) = (a.chars(), b.chars());
                 let order = match (rest_a.next(), rest_b.next()) {
-                    // They differ in leading zeros at most.
+                    // The names are equal except for any leading zeros.
                     (None, None) => return one.cmp(other),
                     (first, second) => first.cmp(&second),
                 };
@@ -116,8 +116,8 @@ pub fn natural_order(one: &str, other: &str) -> Ordering {
     }
 }
 
-/// The digits that `text` begins with, less leading zeros, and what follows them.
-fn number(text: &str) -> (Option<&str>, &str) {
+/// Splits `text` into its leading digits, without leading zeros, and the rest.
+fn split_number(text: &str) -> (Option<&str>, &str) {
     let end = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     match text.split_at(end) {
         ("", rest) => (None, rest),
@@ -130,14 +130,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_stand_in_the_order_in_which_people_count() {
+    fn sorts_names_in_natural_order() {
         let mut names = ["lb-10", "lb", "lb-2", "a9b10", "a9b9", "", "lb-02", "lb-x", "7", "70"];
         names.sort_by(|one, other| natural_order(one, other));
         assert_eq!(names, ["", "7", "70", "a9b9", "a9b10", "lb", "lb-02", "lb-2", "lb-10", "lb-x"]);
     }
 
     #[test]
-    fn numbers_in_names_count_as_numbers() {
+    fn natural_order_compares_digits_numerically() {
         let sorted = [
             "",
             "10.0.0.9:80",
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn time_takes_two_units_at_most() {
+    fn durations_have_at_most_two_units() {
         for (given, want) in [
             (0.2, "0s"),
             (-1.0, "0s"),

@@ -1,4 +1,4 @@
-//! Clients that a limit refuses or holds back: as one node knows them, and over all nodes together.
+//! Clients that limits reject or throttle, on one node or merged across nodes.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -9,22 +9,22 @@ use serde::{Deserialize, Serialize};
 use super::commands::CommandError;
 use super::query::Query;
 
-/// Clients that one node tells of at most; what it leaves out, it counts.
-const MOST: usize = 1000;
+/// Maximum number of clients in a response. Further clients are only counted.
+const MAX_CLIENTS: usize = 1000;
 
 /// `GET /api/v1/limits/clients`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LimitedClients {
-    /// Those that were refused most first.
+    /// Ordered by rejections, highest first.
     pub clients: Vec<LimitedClient>,
-    /// The limits that refused within five minutes.
+    /// The limits with rejections in the last 5 minutes.
     pub limits: Vec<LimitRefusals>,
-    /// Clients that were left out, beyond what was asked for or is told at once.
+    /// The number of clients omitted because of the requested or maximum list size.
     pub left_out: u64,
-    /// There may be more than that: nodes left some out, and perhaps the same ones.
+    /// Whether `left_out` is a lower bound, because the nodes may have omitted different clients.
     pub or_more: bool,
-    /// Nodes that gave no answer, each with the reason in words that follow its name.
+    /// Nodes that did not respond, each with a reason phrased to follow its name.
     pub missing: BTreeMap<String, String>,
 }
 
@@ -34,36 +34,36 @@ pub struct LimitedClients {
 pub struct LimitedClient {
     /// The limit, as `GET /api/v1/limits` names it: `web`, `web/api`, `web#2`.
     pub limit: String,
-    /// What it counts: `connections` or `requests`, each second; `connections at once` or `requests at
-    /// once`; `upload` or `download`, bytes each second.
+    /// The unit: `connections` or `requests` per second, `connections at once` or `requests at
+    /// once` for concurrency limits, or `upload` or `download` in bytes per second.
     pub counts: String,
-    /// What the client is known by: `address`, `identity`, or the name of a header.
+    /// The type of key: `address`, `identity` or a header name.
     pub by: String,
-    /// The client. Of a header that may hold a credential only the beginning and a fingerprint.
+    /// The key. A header that may contain a credential is reduced to a prefix and a fingerprint.
     pub client: String,
-    /// Refused in the last ten seconds; 0 where the limit slows clients down instead.
+    /// Rejections in the last 10 seconds; 0 for bandwidth limits.
     pub refused_10s: u64,
-    /// Refused in the last five minutes.
+    /// Rejections in the last 5 minutes.
     pub refused_5m: u64,
-    /// Seconds since the last refusal.
+    /// Seconds since the last rejection.
     pub last_s: f64,
-    /// What it asks for, per second; `None`: nobody knows.
+    /// The client's rate per second, if known.
     pub asked: Option<f64>,
-    /// What it may have, by `counts`.
+    /// The limit, in the unit given by `counts`.
     pub allowed: f64,
     /// A rate limit as configured, such as "10 per day"; empty for other limits and older nodes.
     pub allowed_text: String,
-    /// `cluster` or `node`: whose it is together.
+    /// The scope of the limit: `cluster` or `node`.
     pub scope: String,
-    /// All clients of the limit share what is allowed.
+    /// Whether all clients share one quota.
     pub shared: bool,
-    /// The limit only counts and refuses no client.
+    /// Whether the limit only counts rejections without enforcing them.
     pub shadow: bool,
-    /// Refused within five minutes at each node.
+    /// Rejections in the last 5 minutes, by node.
     pub nodes: BTreeMap<String, u64>,
 }
 
-/// All refusals of a limit.
+/// The total rejections of one limit.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LimitRefusals {
@@ -75,63 +75,63 @@ pub struct LimitRefusals {
     pub refused_10s: u64,
     /// In the last five minutes.
     pub refused_5m: u64,
-    /// Of those, refusals of clients whose names were not kept.
+    /// Rejections in the last 5 minutes that could not be attributed to a client.
     pub unnamed_5m: u64,
 }
 
-/// Which clients are asked for.
+/// The parameters of `GET /api/v1/limits/clients`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientFilter {
-    /// Those of this rule and its routes, or of this limit alone.
+    /// A rule including its routes, or a single limit.
     pub rule: Option<String>,
-    /// This client, or those of this network.
+    /// A client or a network.
     pub client: Option<String>,
-    /// So many at most.
+    /// Maximum number of clients.
     pub top: Option<usize>,
-    /// Over all nodes, and not those of the asked node alone.
+    /// Whether to merge the results of all nodes.
     pub all_nodes: bool,
 }
 
 impl ClientFilter {
-    /// What the parameters of a request ask for.
+    /// Parses the query parameters.
     ///
     /// # Errors
-    /// What is wrong with it, in words.
-    pub(super) fn of(query: &Query) -> Result<ClientFilter, CommandError> {
+    /// A value is invalid.
+    pub(super) fn parse(query: &Query) -> Result<ClientFilter, CommandError> {
         let text = |name| query.get(name).filter(|text| !text.is_empty()).map(str::to_owned);
         let top = text("limit").map(|limit| limit.parse()).transpose();
         let top = top.map_err(|_| {
             CommandError::Invalid("`limit` must be a non-negative integer".to_owned())
         })?;
-        let all_nodes = query.everywhere()?;
+        let all_nodes = query.all_nodes()?;
         Ok(ClientFilter { rule: text("rule"), client: text("client"), top, all_nodes })
     }
 }
 
-/// Whether the limit `name` is one of `rule`: its own, or that of a route.
+/// Whether the limit `name` belongs to `rule` or to one of its routes.
 pub fn is_limit_of(name: &str, rule: &str) -> bool {
     name.strip_prefix(rule).is_some_and(|rest| rest.is_empty() || rest.starts_with(['/', '#']))
 }
 
 impl LimitedClients {
-    /// Adds what another node tells.
+    /// Merges the result of another node.
     pub fn join(&mut self, other: LimitedClients) {
-        // Clients that a node has left out may be among those that the other one names, or has left
-        // out itself: there are as many as the one that knows most of them says, or more.
+        // The clients that one node omitted may overlap with those of the other node, so the larger
+        // of the two totals is a lower bound.
         let all = |of: &LimitedClients| of.clients.len() as u64 + of.left_out;
         let (all, both) = (all(self).max(all(&other)), all(self) > 0 && all(&other) > 0);
         self.or_more |= other.or_more || both && self.left_out + other.left_out > 0;
-        let place = |client: &LimitedClient| {
+        let key = |client: &LimitedClient| {
             let LimitedClient { limit, counts, by, client, .. } = client;
             (limit.clone(), counts.clone(), by.clone(), client.clone())
         };
         let mut known: BTreeMap<_, usize> =
-            self.clients.iter().enumerate().map(|(at, client)| (place(client), at)).collect();
+            self.clients.iter().enumerate().map(|(at, client)| (key(client), at)).collect();
         for client in other.clients {
-            match known.get(&place(&client)) {
+            match known.get(&key(&client)) {
                 Some(at) => self.clients[*at].join(client),
                 None => {
-                    known.insert(place(&client), self.clients.len());
+                    known.insert(key(&client), self.clients.len());
                     self.clients.push(client);
                 }
             }
@@ -153,15 +153,15 @@ impl LimitedClients {
         self.missing.extend(other.missing);
     }
 
-    /// Keeps the clients that `is_meant` says, and of those `most`, the most refused first.
-    pub fn select(&mut self, is_meant: impl Fn(&LimitedClient) -> bool, most: Option<usize>) {
-        self.clients.retain(is_meant);
+    /// Keeps up to `max` clients that pass `matches`, ordered by rejections.
+    pub fn select(&mut self, matches: impl Fn(&LimitedClient) -> bool, max: Option<usize>) {
+        self.clients.retain(matches);
         let refused = |client: &LimitedClient| (client.refused_10s, client.refused_5m);
         self.clients
             .sort_by(|a, b| refused(b).cmp(&refused(a)).then_with(|| a.client.cmp(&b.client)));
-        let most = most.unwrap_or(MOST).min(MOST);
-        self.left_out += self.clients.len().saturating_sub(most) as u64;
-        self.clients.truncate(most);
+        let max = max.unwrap_or(MAX_CLIENTS).min(MAX_CLIENTS);
+        self.left_out += self.clients.len().saturating_sub(max) as u64;
+        self.clients.truncate(max);
     }
 }
 
@@ -184,7 +184,7 @@ impl LimitedClient {
         }
     }
 
-    /// Whether it is called `name`, or is in the network `name`.
+    /// Whether the client is `name`, or overlaps the network `name`.
     pub fn is_called(&self, name: &str) -> bool {
         if self.client == name {
             return true;
@@ -192,7 +192,7 @@ impl LimitedClient {
         let network = |text: &str| {
             text.parse::<IpNet>().or_else(|_| text.parse::<IpAddr>().map(IpNet::from)).ok()
         };
-        // A client that counts by its network is there for each of its addresses.
+        // A client that is keyed by network matches each address in that network.
         let (Some(client), Some(asked)) = (network(&self.client), network(name)) else {
             return false;
         };
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_of_one_client_are_one_over_all_nodes() {
+    fn rows_of_one_client_are_merged_across_nodes() {
         let mut all = LimitedClients {
             clients: vec![client("web", "10.0.0.1", "n1", 10), client("web", "10.0.0.2", "n1", 30)],
             limits: vec![refusals(40, 0)],
@@ -260,11 +260,11 @@ mod tests {
             all.join(of(node, 0..1500));
             assert_eq!((all.clients.len(), all.left_out, all.or_more), (1000, 500, true));
         }
-        // The first thousand of these are named by nobody else.
+        // No other node reports these clients.
         all.join(of("n4", 1500..3000));
         all.select(|_| true, Some(20));
         assert_eq!((all.left_out, all.or_more), (1980, true));
-        // Where every node names all, the number is right.
+        // The count is exact if no node omits clients.
         let mut few = LimitedClients::default();
         few.join(of("n1", 0..30));
         few.join(of("n2", 10..40));
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_is_found_by_its_name_and_by_a_network_around_or_in_it() {
+    fn a_client_matches_its_name_and_overlapping_networks() {
         let called =
             |client_name: &str, name: &str| client("web", client_name, "n1", 1).is_called(name);
         assert!(called("10.0.0.1", "10.0.0.1") && called("10.0.0.1", "10.0.0.0/8"));

@@ -1,9 +1,8 @@
-//! Admin: the HTTP API of a node, its metrics, and the client that the commands use.
+//! The HTTP API of a node, its metrics and dashboard, and the client that the CLI uses.
 //!
-//! A request passes through [`server`], which accepts and bounds the connection, [`guard`], which
-//! authorizes it, and [`routes`], which answers it from the [`NodeApi`] that the node implements.
-//! The commands use [`client`] to call a running node and [`tables`] to print its response for
-//! people.
+//! A request passes through [`server`], which accepts the connection and enforces its limits,
+//! [`guard`], which authorizes it, and [`routes`], which responds using the node's [`NodeApi`]. The
+//! CLI calls a running node with [`client`] and formats the response with [`tables`].
 
 pub mod api_types;
 mod assets;

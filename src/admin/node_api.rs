@@ -1,4 +1,4 @@
-//! The interface between admin and the node: what admin shows, and what an operator may change.
+//! The interface between the admin API and the node.
 
 use std::sync::Arc;
 
@@ -17,13 +17,13 @@ use super::views::View;
 use crate::base::metrics::Sink;
 use crate::net::tls::Certificate;
 
-/// What is said of a node that is no more.
+/// The error message for a node that has stopped. Clients compare it, so it must not change.
 pub const STOPPED: &str = "this node has stopped";
 
-/// An answer that takes its time: peers are asked for it.
-pub type Waiting<'a, T> = BoxFuture<'a, T>;
+/// A response that may have to wait for peers.
+pub type ApiFuture<'a, T> = BoxFuture<'a, T>;
 
-/// The node as admin sees it. Called on the control runtime, never on a worker.
+/// The node's side of the admin API. Methods are called on the control runtime, never on a worker.
 pub trait NodeApi: Send + Sync {
     /// `/api/v1/status`.
     fn status(&self) -> api_types::Status;
@@ -38,16 +38,16 @@ pub trait NodeApi: Send + Sync {
     /// `/api/v1/bans`.
     fn bans(&self) -> api_types::Bans;
     /// `/api/v1/limits/clients`.
-    fn limited_clients(&self, filter: ClientFilter) -> Waiting<'_, LimitedClients>;
+    fn limited_clients(&self, filter: ClientFilter) -> ApiFuture<'_, LimitedClients>;
     /// `/api/v1/config`.
     ///
     /// # Errors
     /// There is no such rule.
     fn config(&self, query: &ConfigQuery) -> Result<ShownConfig, String>;
-    /// What a view shows of this node, as JSON.
+    /// This node's `view`, as JSON.
     ///
     /// # Errors
-    /// It cannot be written as JSON, which no type of the API gives cause for.
+    /// Serialization failed, which does not happen for the API types.
     fn view(&self, view: View) -> serde_json::Result<Box<RawValue>> {
         match view {
             View::Status => to_raw_value(&self.status()),
@@ -58,49 +58,49 @@ pub trait NodeApi: Send + Sync {
             View::Bans => to_raw_value(&self.bans()),
         }
     }
-    /// What a view shows of every node of the cluster.
-    fn view_of_all(&self, view: View) -> Waiting<'_, api_types::FromNodes<Box<RawValue>>>;
-    /// Whether this node and its peers hear each other.
-    fn peer_links(&self) -> Waiting<'_, api_types::PeerLinks>;
+    /// The `view` of every node in the cluster.
+    fn view_of_all(&self, view: View) -> ApiFuture<'_, api_types::FromNodes<Box<RawValue>>>;
+    /// Tests connectivity to and from each peer.
+    fn peer_links(&self) -> ApiFuture<'_, api_types::PeerLinks>;
     /// Events of the whole cluster.
     ///
     /// # Errors
-    /// `after` is none that a node gave out.
+    /// `after` is not a valid cursor.
     fn events<'a>(
         &'a self,
         query: &'a EventQuery,
-    ) -> Waiting<'a, Result<api_types::Events, String>>;
-    /// The overview of the cluster, anew every second.
+    ) -> ApiFuture<'a, Result<api_types::Events, String>>;
+    /// Subscribes to the cluster overview, which is updated every second.
     fn overviews(&self) -> watch::Receiver<Arc<Overview>>;
-    /// The plots of the last minutes.
-    fn overview_plots(&self) -> Waiting<'_, Plots>;
-    /// Lists or ends live connections of this node, or `everywhere`; the answer as JSON.
+    /// The time series of the last few minutes.
+    fn overview_plots(&self) -> ApiFuture<'_, Plots>;
+    /// Lists or closes connections on this node or on all nodes, and returns the result as JSON.
     ///
     /// # Errors
-    /// Why this node cannot.
+    /// The request is invalid or the node has stopped.
     fn about_connections(
         &self,
-        asked: AboutConnections,
-        everywhere: bool,
-    ) -> Waiting<'_, Result<Box<RawValue>, CommandError>>;
-    /// Runs a command for the whole cluster; returns its effect, in words.
+        operation: AboutConnections,
+        all_nodes: bool,
+    ) -> ApiFuture<'_, Result<Box<RawValue>, CommandError>>;
+    /// Runs a command for the whole cluster and returns a description of its effect.
     ///
     /// # Errors
-    /// Why it was not carried out.
-    fn run_command(&self, command: Command) -> Waiting<'_, Result<String, CommandError>>;
+    /// The command was rejected.
+    fn run_command(&self, command: Command) -> ApiFuture<'_, Result<String, CommandError>>;
     /// Reports all metrics of the node.
     fn collect(&self, out: &mut dyn Sink);
     /// `Err` with the reasons when `/readyz` should fail.
     fn ready(&self) -> Result<(), Vec<String>>;
-    /// Opens the access log anew and has the configuration read again; returns the number of the
-    /// reload that will have read it as it is now (`config.reloads` of the status).
+    /// Reopens the access log and requests a reload. Returns the value that `config.reloads` in the
+    /// status will have once the current file has been read.
     ///
     /// # Errors
-    /// This node reads none, or not now.
+    /// The node cannot reload, either at all or at the moment.
     fn reload(&self) -> Result<u64, String>;
-    /// The certificate of the admin listener, as it is now.
+    /// The current certificate of the admin listener.
     fn admin_certificate(&self) -> Option<Arc<Certificate>>;
-    /// The token of the admin listener, as it is now; `None`: the one before stays, if there is one.
+    /// The current token of the admin listener. `None` keeps the previous token, if any.
     fn admin_token(&self) -> Option<String> {
         None
     }

@@ -1,9 +1,9 @@
-//! The whole cluster at a glance, as the dashboard and `tidegate top` show it: what every node says
-//! of itself ([`NodePart`]), joined with what the asked one knows of all ([`joined`]), and judged in
-//! one sentence ([`verdict`]).
+//! The cluster overview for the dashboard and `tidegate top`. Each node reports a [`NodePart`],
+//! [`joined`] merges these with the queried node's own views, and [`verdict`] summarizes the
+//! health.
 //!
-//! Moments are in seconds since 1970. What stands beside them as seconds that have passed or are left
-//! is for who asks once: the [`stream`] leaves it at zero, or each row would be sent each second.
+//! Timestamps are Unix seconds. Elapsed and remaining times are provided for one-off requests. The
+//! [`stream`] clears them, because they would change every row every second.
 
 pub mod history;
 pub mod joined;
@@ -20,16 +20,16 @@ use history::backends::BackendReport;
 use history::{Points, Subject, Traffic};
 use verdict::Verdict;
 
-/// `GET /api/v1/overview`. Rates are over the last seconds, and of all nodes together.
+/// `GET /api/v1/overview`. Rates cover the last few seconds and are summed over all nodes.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Overview {
-    /// The node that was asked.
+    /// The queried node.
     pub node: String,
     /// Its version.
     pub version: String,
-    /// Why nothing can be changed by this listener; `None`: it can.
+    /// Why this client cannot make changes; `None` if it can.
     pub read_only: Option<String>,
-    /// Whether all is well, and what is not.
+    /// The health summary.
     pub verdict: Verdict,
     /// Rules, each followed by its routes.
     pub rules: Vec<RuleRow>,
@@ -37,13 +37,14 @@ pub struct Overview {
     pub backends: Vec<BackendRow>,
     /// Rate limits.
     pub limits: Vec<LimitRow>,
-    /// Clients that limits refuse or hold back, those that are refused most first.
+    /// Rejected and throttled clients, ordered by rejections.
     pub clients: Vec<LimitedClient>,
     /// Nodes of the cluster.
     pub nodes: Vec<NodeRow>,
-    /// Bans in force.
+    /// Active bans.
     pub bans: Vec<Ban>,
-    /// What of TLS ends some day, of all nodes, the next one first.
+    /// The certificates, CAs, revocation lists and OCSP responses of all nodes, earliest expiry
+    /// first.
     pub certificates: Vec<CertificateRow>,
 }
 
@@ -52,36 +53,36 @@ pub struct Overview {
 pub struct RuleRow {
     /// The rule.
     pub rule: String,
-    /// `None`: the whole rule; empty: its own backends.
+    /// `None` for the whole rule; empty for the rule's own backends.
     pub route: Option<String>,
-    /// Its listeners, as the asked node has them.
+    /// The listen addresses on the queried node.
     pub listen: String,
-    /// Requests a second, or connections of a rule that reads none.
+    /// HTTP requests or TCP connections per second.
     pub rate: f64,
-    /// Requests that failed by a backend or a node, a second; or such connections.
+    /// Requests or connections per second that failed because of a backend or node.
     pub errors: f64,
-    /// Since when their share is a problem; `None`: it is none.
+    /// When the error rate crossed the threshold; `None` if it is below.
     pub failing_since: Option<f64>,
-    /// Half of the latest requests took no longer, milliseconds.
+    /// Median latency of recent requests, in milliseconds.
     pub p50: Option<f64>,
-    /// 99 of 100 took no longer, milliseconds.
+    /// p99 latency of recent requests, in milliseconds.
     pub p99: Option<f64>,
-    /// Live connections; of a route the requests under way, where it has a limit of them.
+    /// Open connections. For a route, the requests in flight, if it has a concurrency limit.
     pub active: Option<u64>,
-    /// Most at once, of all nodes together.
+    /// The concurrency limit of the whole cluster.
     #[serde(default)]
     pub limit: Option<u64>,
-    /// Connections or requests that wait until a backend, or the route, has room.
+    /// Connections or requests in backend and route queues.
     #[serde(default)]
     pub waiting: u64,
-    /// How long the first of them has waited, seconds.
+    /// Seconds for which the oldest queue entry has waited.
     #[serde(default)]
     pub longest_wait_s: f64,
-    /// Bytes a second from clients.
+    /// Bytes per second from clients.
     pub up: f64,
-    /// Bytes a second to clients.
+    /// Bytes per second to clients.
     pub down: f64,
-    /// Backends that can be used.
+    /// Available backends.
     pub backends_up: usize,
     /// All backends.
     pub backends_total: usize,
@@ -96,33 +97,33 @@ pub struct RuleRow {
 /// A backend of a rule or a route.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct BackendRow {
-    /// The rule; of a route `rule/route`.
+    /// `rule` or `rule/route`.
     pub rule: String,
     /// Resolved address.
     pub address: String,
-    /// As configured.
+    /// The configured name or address.
     pub name: String,
     /// `up`, `down`, `drain` or `ejected`.
     pub state: String,
-    /// Since when, where it is known.
+    /// When this state began, if known.
     pub since: Option<f64>,
-    /// For how long, seconds.
+    /// Seconds in this state.
     pub since_s: Option<f64>,
-    /// What is wrong with it, or who drained it.
+    /// Why the backend is unavailable, or which node received the override.
     pub why: Option<String>,
-    /// The last check's result, in words.
+    /// Description of the last health check result.
     pub check: String,
-    /// Milliseconds of the last good check.
+    /// Duration of the last successful check, in milliseconds.
     pub latency_ms: Option<f64>,
     /// `up` or `down`, by the name of each node that checks it.
     pub votes: BTreeMap<String, String>,
-    /// Live connections, or requests of HTTP, of all nodes.
+    /// Active connections or HTTP requests from all nodes.
     pub active: u64,
-    /// Most that the asked node lets through at once.
+    /// The concurrency limit on the queried node.
     pub limit: Option<u32>,
-    /// Its share of the traffic.
+    /// Load balancing weight.
     pub weight: u32,
-    /// Used only when no other can be.
+    /// Whether it is used only when no primary backend is available.
     pub backup: bool,
     /// HTTP requests or TCP connections per second, including failed connection attempts.
     #[serde(default)]
@@ -144,25 +145,25 @@ pub struct BackendRow {
 /// A rate limit.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct LimitRow {
-    /// The rule; of a route `rule/route`.
+    /// `rule` or `rule/route`.
     pub rule: String,
     /// `connections` or `requests`.
     pub counts: String,
-    /// Allowed a second for each client, over the whole cluster unless `per_node`.
+    /// The rate per second and client. It applies cluster-wide unless `per_node` is set.
     pub allowed: f64,
     /// The same rate as configured, such as "10 per day".
     #[serde(default)]
     pub allowed_text: String,
-    /// Whether all clients together have that, and not each of them.
+    /// Whether all clients share one quota.
     #[serde(default)]
     pub shared: bool,
-    /// Allowed at once.
+    /// Burst size.
     pub burst: f64,
-    /// Whether each node allows as much.
+    /// Whether each node enforces the limit separately.
     pub per_node: bool,
-    /// Admitted a second, all keys together.
+    /// Admissions per second over all keys.
     pub admitted: f64,
-    /// Refused a second, all keys together.
+    /// Rejections per second over all keys.
     pub refused: f64,
 }
 
@@ -173,28 +174,29 @@ pub struct NodeRow {
     pub name: String,
     /// Gossip address.
     pub address: String,
-    /// Whether it is the asked one.
+    /// Whether this is the queried node.
     pub own: bool,
     /// `alive`, `suspect`, `failed` or `left`.
     pub state: String,
-    /// Since when.
+    /// When this state began.
     pub since: f64,
-    /// For how long, seconds.
+    /// Seconds in this state.
     pub since_s: f64,
-    /// Whether it takes traffic.
+    /// Whether the node is ready.
     pub ready: bool,
-    /// Why it does not, or gives no answer.
+    /// Why the node is not ready or did not respond.
     pub why: Option<String>,
-    /// Live connections.
+    /// Open client connections.
     pub connections: Option<u64>,
-    /// Milliseconds that it usually takes to answer the asked node; none until it has, and of that one.
+    /// Typical round-trip time from the queried node in milliseconds; `None` for that node and
+    /// before the first reply.
     #[serde(default)]
     pub round_trip_ms: Option<f64>,
     /// Digest of its configuration.
     pub config: String,
-    /// Whether most other nodes run another one.
+    /// Whether its configuration differs from that of the majority.
     pub drift: bool,
-    /// Since when, where it is known.
+    /// When this state began, if known.
     pub drift_since: Option<f64>,
     /// Version.
     pub version: String,
@@ -224,75 +226,75 @@ pub enum MetricsCoverage {
     Basic,
 }
 
-/// A certificate, an authority, a revocation list or an OCSP response in use.
+/// A certificate, CA, revocation list or OCSP response in use.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct CertificateRow {
     /// As in `status`.
     #[serde(flatten)]
     pub status: CertificateStatus,
-    /// Seconds until it ends.
+    /// Seconds until it expires.
     pub left_s: f64,
     /// The nodes that use it.
     pub nodes: Vec<String>,
 }
 
-/// The plots of the last minutes, by `rule` or `rule/route`.
+/// The time series of the last few minutes, by `rule` or `rule/route`.
 pub type Plots = BTreeMap<String, Points>;
 
-/// What a node says of itself for an overview.
+/// One node's contribution to the overview. This type is part of the protocol between nodes.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodePart {
-    /// Why it takes no traffic; none when it does.
+    /// Why the node is not ready; empty if it is.
     pub not_ready: Vec<String>,
-    /// What an operator must mend at it, each with the heading of the runbook.
+    /// Problems that need an operator's attention.
     pub faults: Vec<Fault>,
-    /// Live connections.
+    /// Open client connections.
     pub connections: u64,
-    /// What its rules, routes and limits do now.
+    /// The current rates of its rules, routes and limits.
     pub traffic: Vec<(Subject, Traffic)>,
-    /// Live connections by rule.
+    /// Open connections by rule.
     pub active: BTreeMap<String, u64>,
-    /// How full rules and routes are that have a limit, or a queue with somebody in it.
+    /// The occupancy of rules and routes that have a concurrency limit or queued clients.
     pub fullness: Vec<(Subject, Fullness)>,
-    /// Why backends are down, of those that it checks itself.
+    /// The backends that this node's own checks report as down.
     pub down: Vec<DownBackend>,
     /// Recent traffic per backend. Older nodes do not send this field.
     pub backends: Option<BackendReport>,
-    /// Since when it runs its configuration.
+    /// When its configuration was loaded.
     pub config_since: Option<f64>,
-    /// Whom its limits refuse or hold back.
+    /// The clients that its limits reject or throttle.
     pub limited: LimitedClients,
-    /// What of TLS it uses.
+    /// The certificates and related files in use.
     pub certificates: Vec<CertificateStatus>,
-    /// The plots of the last minutes, where they were asked for.
+    /// The time series, if they were requested.
     pub points: Vec<(Subject, Points)>,
 }
 
-/// How full a rule or a route is.
+/// The concurrency and queue length of a rule or route.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Fullness {
-    /// Connections, or requests of a route, under its limit.
+    /// Connections, or a route's requests, that count toward the limit.
     pub active: u64,
-    /// Most of them at once.
+    /// The concurrency limit.
     pub limit: Option<u64>,
-    /// Whether that is so for all nodes together, and not for each.
+    /// Whether the limit is cluster-wide rather than per node.
     pub shared: bool,
-    /// Those that wait until there is room.
+    /// Queued connections or requests.
     pub waiting: u64,
-    /// How long the first of them has waited, seconds.
+    /// Seconds for which the oldest queue entry has waited.
     pub longest_wait_s: f64,
 }
 
 impl Fullness {
-    /// Adds those who wait elsewhere.
+    /// Adds the entries of another queue.
     pub fn add_waiting(&mut self, waiting: u64, longest_wait_s: f64) {
         self.waiting += waiting;
         self.longest_wait_s = self.longest_wait_s.max(longest_wait_s);
     }
 
-    /// Adds what another node says of the same rule or route.
+    /// Merges another node's values for the same rule or route.
     fn add(&mut self, other: &Fullness) {
         self.active += other.active;
         self.limit = match (self.limit, other.limit) {
@@ -304,14 +306,14 @@ impl Fullness {
     }
 }
 
-/// Something that a node reports about itself.
+/// A problem that a node reports about itself.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Fault {
-    /// In words.
+    /// Description.
     pub text: String,
-    /// Where the runbook says what to do.
+    /// The runbook heading for this problem.
     pub help: String,
-    /// Since when.
+    /// When this state began.
     #[serde(default)]
     pub since: Option<f64>,
 }
@@ -319,16 +321,16 @@ pub struct Fault {
 /// A backend that a node has found down.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct DownBackend {
-    /// The rule; of a route `rule/route`.
+    /// `rule` or `rule/route`.
     pub rule: String,
     /// Its address.
     pub address: String,
-    /// What its last check has come to.
+    /// The result of the last health check.
     pub why: String,
 }
 
 impl Overview {
-    /// Leaves out what only time changes.
+    /// Clears the fields that change merely because time passes.
     fn without_ages(mut self) -> Overview {
         self.verdict.problems.iter_mut().for_each(|problem| problem.since_s = None);
         self.backends.iter_mut().for_each(|backend| backend.since_s = None);

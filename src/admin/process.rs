@@ -1,19 +1,18 @@
-//! Metrics of this process from `/proc`; what the kernel does not report is not shown.
+//! Process metrics from `/proc`. Values that the kernel does not report are omitted.
 
 use std::fs;
 
 use crate::base::metrics::{Sample, Sink};
 
-/// Clock ticks per second in `/proc/*/stat`: fixed by the kernel's interface on every platform we
-/// build for.
-const TICKS: f64 = 100.0;
+/// Clock ticks per second in `/proc/*/stat`. The kernel ABI fixes this on all supported platforms.
+const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Metrics of this process.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Process {
     /// User and system time, seconds.
     pub cpu_seconds: Option<f64>,
-    /// Unix seconds.
+    /// Start time in Unix seconds.
     pub start_time: Option<f64>,
     /// Resident memory, bytes.
     pub resident_bytes: Option<u64>,
@@ -23,28 +22,28 @@ pub struct Process {
     pub threads: Option<u64>,
     /// Open descriptors.
     pub open_fds: Option<u64>,
-    /// Most descriptors (soft limit); `None` also when unlimited.
+    /// The soft limit on file descriptors; `None` if unlimited.
     pub max_fds: Option<u64>,
 }
 
 impl Process {
-    /// Reads `/proc/self`; a few hundred microseconds, done once per scrape.
+    /// Reads `/proc/self`, which takes a few hundred microseconds.
     pub fn read() -> Self {
         let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
         let (stat, status) = (read("/proc/self/stat"), read("/proc/self/status"));
         let booted = read("/proc/stat").lines().find_map(|line| {
             line.strip_prefix("btime ").and_then(|seconds| seconds.trim().parse::<f64>().ok())
         });
-        let after_boot = stat_field(&stat, 22).map(|ticks| ticks / TICKS);
+        let after_boot = stat_field(&stat, 22).map(|ticks| ticks / TICKS_PER_SECOND);
         Process {
             cpu_seconds: stat_field(&stat, 14)
                 .zip(stat_field(&stat, 15))
-                .map(|(user, system)| (user + system) / TICKS),
+                .map(|(user, system)| (user + system) / TICKS_PER_SECOND),
             start_time: booted.zip(after_boot).map(|(boot, after)| boot + after),
             resident_bytes: status_field(&status, "VmRSS:").map(|kib| kib * 1024),
             virtual_bytes: status_field(&status, "VmSize:").map(|kib| kib * 1024),
             threads: status_field(&status, "Threads:"),
-            // The directory's own descriptor is one of those it lists.
+            // The listing includes the descriptor that is used to read it.
             open_fds: fs::read_dir("/proc/self/fd")
                 .ok()
                 .map(|entries| entries.count().saturating_sub(1) as u64),
@@ -78,8 +77,8 @@ impl Process {
     }
 }
 
-/// Field `number` of `/proc/*/stat`, counted from 1 as in proc(5). The second is the program's
-/// name in parentheses and may itself hold blanks and parentheses.
+/// Field `number` of `/proc/*/stat`, counted from 1 as in proc(5). Field 2 is the parenthesized
+/// command name, which may itself contain spaces and parentheses.
 fn stat_field(stat: &str, number: usize) -> Option<f64> {
     let (_, after_name) = stat.rsplit_once(')')?;
     after_name.split_whitespace().nth(number.checked_sub(3)?)?.parse().ok()
@@ -94,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_blank_or_a_parenthesis_in_the_program_name_shifts_nothing() {
+    fn stat_fields_are_found_after_a_command_name_with_spaces_and_parentheses() {
         let stat = "12 (a b) c) S 1 2 3 4 5 6 7 8 9 10 700 50 0 0 20 0 4 0 4200 1 2";
         assert_eq!(stat_field(stat, 14), Some(700.0));
         assert_eq!(stat_field(stat, 15), Some(50.0));
@@ -104,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn this_process_is_seen_as_it_is() {
+    fn reads_plausible_values_for_this_process() {
         let before = Process::read();
         let _file = fs::File::open("/proc/self/stat").unwrap();
         let seen = Process::read();

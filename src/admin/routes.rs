@@ -1,5 +1,5 @@
-//! Routing: from the head of a request to its response. Only commands have a body that is read, and
-//! only when their head was authorized.
+//! Maps a request to its response. Only commands have a body, which is read after the request
+//! headers have been authorized.
 
 mod response;
 mod route;
@@ -16,7 +16,8 @@ use hyper::{HeaderMap, Method, StatusCode};
 use serde_json::json;
 
 use self::response::{
-    EVENT_STREAM, HTML, error, json, page_with, refused, refused_command, respond, streamed,
+    EVENT_STREAM, HTML, command_error_response, error, json, page_with, rejection_response,
+    respond, streamed,
 };
 use self::route::Route;
 use super::api_types::Events;
@@ -24,7 +25,7 @@ use super::commands::CommandError;
 use super::connections::{AboutConnections, ConnectionFilter, ConnectionQuery};
 use super::event_query::EventQuery;
 use super::event_stream;
-use super::guard::{Guard, Refusal};
+use super::guard::{Guard, Rejection};
 use super::limited_clients::ClientFilter;
 use super::link::Link;
 use super::node_api::NodeApi;
@@ -35,7 +36,7 @@ use super::shown_config::ConfigQuery;
 use super::{assets, metrics};
 use crate::base::time;
 
-pub use self::response::{Body, HttpResponse, too_large, too_slow};
+pub use self::response::{Body, HttpResponse, body_timeout, too_large};
 
 /// An authorized request.
 #[derive(Clone, Debug)]
@@ -43,14 +44,14 @@ pub struct Authorized {
     route: Route,
     query: Query,
     headers: HeaderMap,
-    /// Why its page can change nothing.
-    read_only: Option<Refusal>,
-    /// The session that begins or ends.
+    /// Why the dashboard is read-only for this client, if it is.
+    read_only: Option<Rejection>,
+    /// The cookie that starts or ends a session.
     session: Option<NewSession>,
 }
 
 impl Authorized {
-    /// Whether it is answered by [`stream`].
+    /// Whether [`stream`] handles the request.
     pub fn is_stream(&self, method: &Method) -> bool {
         let streamed = [Route::EventStream, Route::OverviewStream].contains(&self.route);
         streamed && method == Method::GET
@@ -62,58 +63,58 @@ impl Authorized {
     }
 }
 
-/// Authorizes the request `head`, which came over `link`.
+/// Authorizes the request `head`, which arrived on `link`.
 ///
 /// # Errors
-/// The response to a request that is refused.
+/// The error response, if the request is rejected.
 pub fn authorize(head: &Parts, link: Link, guard: &Guard) -> Result<Authorized, Box<HttpResponse>> {
     let route = Route::find(head.uri.path(), &head.method);
     let now = time::unix_ms() / 1000;
-    // A header that is there counts: programs that send a cookie as well are no pages.
-    // Nobody prolongs a session by its cookie.
-    let begins = route == Some(Route::Session) && head.method == Method::POST;
-    let shows_token = begins || head.headers.contains_key(AUTHORIZATION);
-    let by_session = !shows_token && guard.has_session(&head.headers, now);
-    if link.is_careless() && !route.is_some_and(Route::is_public) {
-        return Err(Box::new(refused(Refusal::Careless)));
+    // An Authorization header takes precedence over a cookie, because it indicates an API client.
+    // Signing in always requires the token, so that a cookie cannot extend its own session.
+    let signs_in = route == Some(Route::Session) && head.method == Method::POST;
+    let uses_token = signs_in || head.headers.contains_key(AUTHORIZATION);
+    let by_session = !uses_token && guard.has_session(&head.headers, now);
+    if link.must_use_tls() && !route.is_some_and(Route::is_public) {
+        return Err(Box::new(rejection_response(Rejection::TlsRequired)));
     }
     if !route.is_some_and(Route::accepts_any_host)
-        && let Err(refusal) = guard.authorize_reading(link, &head.headers)
+        && let Err(rejection) = guard.authorize_reading(link, &head.headers)
     {
-        return Err(Box::new(refused(refusal)));
+        return Err(Box::new(rejection_response(rejection)));
     }
-    // First of all: without the token not even the existence of a path is disclosed.
+    // Authenticate before routing, so that clients without the token cannot discover paths.
     if !route.is_some_and(Route::is_public)
         && !by_session
-        && let Err(refusal) = guard.authenticate(&head.headers)
+        && let Err(rejection) = guard.authenticate(&head.headers)
     {
         let sign_in = route == Some(Route::Index) && head.method == Method::GET;
         return Err(Box::new(if sign_in {
-            page_with(refused(refusal), assets::SIGN_IN)
+            page_with(rejection_response(rejection), assets::SIGN_IN)
         } else {
-            refused(refusal)
+            rejection_response(rejection)
         }));
     }
     let Some(route) = route else {
-        let what = "unknown path; see /docs/admin-api for the available endpoints";
-        return Err(Box::new(error(StatusCode::NOT_FOUND, what)));
+        let message = "unknown path; see /docs/admin-api for the available endpoints";
+        return Err(Box::new(error(StatusCode::NOT_FOUND, message)));
     };
-    if !route.takes(&head.method) {
-        let what = format!("method not allowed; this path accepts {}", route.allow());
-        let mut response = error(StatusCode::METHOD_NOT_ALLOWED, &what);
+    if !route.accepts(&head.method) {
+        let message = format!("method not allowed; this path accepts {}", route.allow());
+        let mut response = error(StatusCode::METHOD_NOT_ALLOWED, &message);
         response.headers_mut().insert(ALLOW, HeaderValue::from_static(route.allow()));
         return Err(Box::new(response));
     }
-    if route.changes() {
+    if route.is_mutating() {
         let authorized = match by_session {
             true => guard.authorize_page_change(link, &head.headers, now),
             false => guard.authorize_change(link, &head.headers),
         };
-        authorized.map_err(|refusal| Box::new(refused(refusal)))?;
+        authorized.map_err(|rejection| Box::new(rejection_response(rejection)))?;
     }
     let sessions = guard.sessions().filter(|_| route == Route::Session);
-    let query = Query::of(&head.uri);
-    let secure = link.secure || guard.is_secure_outside(&head.headers);
+    let query = Query::parse(&head.uri);
+    let secure = link.secure || guard.is_behind_https_proxy(&head.headers);
     Ok(Authorized {
         route,
         headers: head.headers.clone(),
@@ -126,8 +127,8 @@ pub fn authorize(head: &Parts, link: Link, guard: &Guard) -> Result<Authorized, 
     })
 }
 
-/// The response to an authorized request; `body` is empty where none is read. HEAD gets the
-/// response to GET; the server leaves its body out.
+/// Handles an authorized request. `body` is empty for routes without one. HEAD is handled like GET,
+/// and the server omits the body.
 pub async fn handle(request: Authorized, body: &[u8], api: &dyn NodeApi) -> HttpResponse {
     let Authorized { route, query, headers, read_only, session } = request;
     match route {
@@ -145,7 +146,7 @@ pub async fn handle(request: Authorized, body: &[u8], api: &dyn NodeApi) -> Http
         }
         Route::Overview => match overview::stream::next(api.overviews()).await {
             Some(overview) => {
-                let read_only = read_only.map(|refusal| refusal.text().to_owned());
+                let read_only = read_only.map(|rejection| rejection.text().to_owned());
                 json(StatusCode::OK, &Overview { read_only, ..Overview::clone(&overview) })
             }
             None => error(StatusCode::SERVICE_UNAVAILABLE, "this node has stopped"),
@@ -154,14 +155,14 @@ pub async fn handle(request: Authorized, body: &[u8], api: &dyn NodeApi) -> Http
         Route::Ready => ready(api),
         Route::Metrics => match metrics::render(api) {
             Ok(text) => respond(StatusCode::OK, metrics::CONTENT_TYPE, text),
-            Err(fault) => error(StatusCode::INTERNAL_SERVER_ERROR, &fault.to_string()),
+            Err(cause) => error(StatusCode::INTERNAL_SERVER_ERROR, &cause.to_string()),
         },
-        Route::View(view) => match query.everywhere() {
+        Route::View(view) => match query.all_nodes() {
             Ok(true) => json(StatusCode::OK, &api.view_of_all(view).await),
-            Err(refused) => refused_command(&refused),
+            Err(rejected) => command_error_response(&rejected),
             Ok(false) => match api.view(view) {
                 Ok(shown) => json(StatusCode::OK, &shown),
-                Err(fault) => error(StatusCode::INTERNAL_SERVER_ERROR, &fault.to_string()),
+                Err(cause) => error(StatusCode::INTERNAL_SERVER_ERROR, &cause.to_string()),
             },
         },
         Route::Peers => json(StatusCode::OK, &api.peer_links().await),
@@ -170,18 +171,18 @@ pub async fn handle(request: Authorized, body: &[u8], api: &dyn NodeApi) -> Http
             Err(why) => error(StatusCode::BAD_REQUEST, &why),
         },
         Route::Connections => {
-            let asked = ConnectionQuery::of(&query).map(AboutConnections::List);
-            about_connections(asked, &query, api).await
+            let request = ConnectionQuery::parse(&query).map(AboutConnections::List);
+            about_connections(request, &query, api).await
         }
         Route::KillConnections => {
-            let asked = ConnectionFilter::of_body(body).map(AboutConnections::Kill);
-            about_connections(asked, &query, api).await
+            let request = ConnectionFilter::from_body(body).map(AboutConnections::Kill);
+            about_connections(request, &query, api).await
         }
-        // HEAD: a GET is streamed.
+        // Only HEAD reaches this point; `stream` handles GET.
         Route::EventStream | Route::OverviewStream => respond(StatusCode::OK, EVENT_STREAM, ""),
-        Route::LimitedClients => match ClientFilter::of(&query) {
+        Route::LimitedClients => match ClientFilter::parse(&query) {
             Ok(filter) => json(StatusCode::OK, &api.limited_clients(filter).await),
-            Err(refused) => refused_command(&refused),
+            Err(rejected) => command_error_response(&rejected),
         },
         Route::Config => config(&query, api),
         Route::Reload => match api.reload() {
@@ -195,49 +196,49 @@ pub async fn handle(request: Authorized, body: &[u8], api: &dyn NodeApi) -> Http
         Route::Command(kind) => {
             let done = match kind.read(body) {
                 Ok(command) => api.run_command(command).await,
-                Err(refused) => Err(refused),
+                Err(rejected) => Err(rejected),
             };
             match done {
                 Ok(done) => json(StatusCode::OK, &json!({ "done": done })),
-                Err(refused) => refused_command(&refused),
+                Err(rejected) => command_error_response(&rejected),
             }
         }
     }
 }
 
 async fn about_connections(
-    asked: Result<AboutConnections, CommandError>,
+    request: Result<AboutConnections, CommandError>,
     query: &Query,
     api: &dyn NodeApi,
 ) -> HttpResponse {
-    let (asked, everywhere) = match (asked, query.everywhere()) {
-        (Ok(asked), Ok(everywhere)) => (asked, everywhere),
-        (Err(refused), _) | (_, Err(refused)) => return refused_command(&refused),
+    let (request, all_nodes) = match (request, query.all_nodes()) {
+        (Ok(request), Ok(all_nodes)) => (request, all_nodes),
+        (Err(rejected), _) | (_, Err(rejected)) => return command_error_response(&rejected),
     };
-    match api.about_connections(asked, everywhere).await {
+    match api.about_connections(request, all_nodes).await {
         Ok(answer) => json(StatusCode::OK, &answer),
-        Err(refused) => refused_command(&refused),
+        Err(rejected) => command_error_response(&rejected),
     }
 }
 
-/// The response to a request for a stream; it goes on after this returns, and ends when its
-/// connection is to close: a stream that is cut is an error to browsers.
+/// Starts an event stream. The stream ends cleanly at `closes`, before its connection is closed,
+/// because browsers treat a truncated stream as an error.
 pub async fn stream(request: Authorized, api: &Arc<dyn NodeApi>, closes: Instant) -> HttpResponse {
     if request.route == Route::OverviewStream {
         let mut response = streamed();
-        let read_only = request.read_only.map(Refusal::text);
+        let read_only = request.read_only.map(Rejection::text);
         let overviews = overview::stream::stream(Arc::clone(api), read_only, closes);
         if request.query.get("since").is_none() {
             *response.body_mut() = StreamBody::new(overviews).boxed_unsync();
             return response;
         }
-        let query = match EventQuery::of(&request.query, &request.headers) {
+        let query = match EventQuery::parse(&request.query, &request.headers) {
             Ok(query) => query,
             Err(why) => return error(StatusCode::BAD_REQUEST, &why),
         };
-        let events = event_stream::among_others(Arc::clone(api), query, closes);
+        let events = event_stream::named_events(Arc::clone(api), query, closes);
         *response.body_mut() =
-            StreamBody::new(event_stream::joined(overviews, events)).boxed_unsync();
+            StreamBody::new(event_stream::merge(overviews, events)).boxed_unsync();
         return response;
     }
     match events(&request.query, &request.headers, &**api).await {
@@ -256,12 +257,12 @@ async fn events(
     headers: &HeaderMap,
     api: &dyn NodeApi,
 ) -> Result<(EventQuery, Events), String> {
-    let query = EventQuery::of(query, headers)?;
+    let query = EventQuery::parse(query, headers)?;
     let events = api.events(&query).await?;
     Ok((query, events))
 }
 
-/// The response to whatever is asked where only probes are answered.
+/// The response of the readiness listener, for any path.
 pub fn readiness(api: &dyn NodeApi) -> HttpResponse {
     let (status, text) = match api.ready() {
         Ok(()) => (StatusCode::OK, "ready\n"),
@@ -281,11 +282,11 @@ fn ready(api: &dyn NodeApi) -> HttpResponse {
 }
 
 fn config(query: &Query, api: &dyn NodeApi) -> HttpResponse {
-    let asked = match ConfigQuery::of(query) {
-        Ok(asked) => asked,
-        Err(refused) => return refused_command(&refused),
+    let request = match ConfigQuery::parse(query) {
+        Ok(request) => request,
+        Err(rejected) => return command_error_response(&rejected),
     };
-    match (query.get("format"), api.config(&asked)) {
+    match (query.get("format"), api.config(&request)) {
         (None | Some("json"), Ok(config)) => json(StatusCode::OK, &config),
         (Some("yaml"), Ok(config)) => respond(StatusCode::OK, "application/yaml", config.yaml),
         (Some(_), Ok(_)) => error(StatusCode::BAD_REQUEST, "`format` must be `json` or `yaml`"),

@@ -1,5 +1,5 @@
-//! The admin listener, and the one for probes alone: HTTP/1.1 on the control runtime, bounded in every direction, so that no
-//! client can harm the node or lock its operator out.
+//! The admin and readiness listeners: HTTP/1.1 servers on the control runtime. Sizes, durations and
+//! connection counts are bounded, so that no client can exhaust the node or lock out its operator.
 
 mod reauthorize;
 mod tls;
@@ -28,40 +28,40 @@ use crate::base::{DrainWatch, Draining, time};
 use crate::net;
 
 use reauthorize::Credentials;
-use tls::Terminators;
+use tls::TerminatorCache;
 
 pub use super::link::Link;
 
-/// Most bytes of a request's head; hyper answers 431 to more.
+/// Maximum size of the request headers. hyper returns 431 for larger ones.
 const MAX_HEAD: usize = 16 * 1024;
-/// Most header lines of a request.
+/// Maximum number of request headers.
 const MAX_HEADERS: usize = 64;
-/// Time for a response in progress when the listener ends.
+/// Time that an in-flight response gets to finish when its connection is closed.
 const CLOSE_GRACE: Duration = Duration::from_secs(1);
-/// Time for the head of a probe.
+/// Header timeout of the readiness listener.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause after a failed accept (no descriptors left, say): retrying at once would only use CPU.
+/// Delay after a failed accept, such as `EMFILE`, to avoid a busy loop.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Descriptors kept for admin: a node whose clients took all others must still answer its probes,
-/// or it is restarted for being busy.
+/// File descriptors reserved for this listener. A node that has run out must still respond to
+/// probes, or it would be restarted for being busy.
 const SPARE_DESCRIPTORS: usize = 8;
 
 /// The settings of the admin listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerPlan {
-    /// Required for everything but the probes, until the node has another.
+    /// The initial token, which all routes except the probes require.
     pub token: Option<String>,
     /// How long a token remains valid after it was replaced.
     pub token_grace: Duration,
-    /// Of proxies in front whose pages are this node's own, as browsers write them.
+    /// The origins of trusted reverse proxies, as browsers send them.
     pub trusted_origins: Vec<String>,
-    /// Most connections at once. One more closes the *oldest*, so that idle or hostile ones can
-    /// never keep a probe out.
+    /// Maximum number of concurrent connections. A new connection evicts the oldest, so that idle
+    /// or hostile clients cannot block a probe.
     pub max_connections: usize,
-    /// Time for one request's head and for its body, and so also for idling between two requests.
+    /// Timeout for the request headers and for the body. It also limits keep-alive idle time.
     pub header_timeout: Duration,
-    /// Age at which a connection is closed after its current response; bounds a client that does
-    /// not read its response.
+    /// The age at which a connection is closed after its current response. This also disconnects
+    /// clients that never read.
     pub max_age: Duration,
 }
 
@@ -81,22 +81,23 @@ impl ServerPlan {
 
 struct Shared {
     plan: ServerPlan,
-    terminators: Terminators,
+    terminators: TerminatorCache,
     scope: Scope,
     api: Arc<dyn NodeApi>,
 }
 
-/// What a listener answers.
+/// The routes that a listener serves.
 enum Scope {
-    /// Everything, to whom the guard lets.
+    /// All routes, subject to authorization.
     Admin(Credentials),
-    /// Whether the node is ready, to anybody.
+    /// Only readiness, without authorization.
     Readiness,
 }
 
-/// Serves `api` on `listener` until `drain` reaches [`Draining::Over`] (or its owner is gone):
-/// a node that drains still answers, so that `/readyz` can say so. Returns within a second then;
-/// dropping the future cuts everything at once. A failed accept does not end it.
+/// Serves `api` on `listener` until `drain` reaches [`Draining::Over`] or its sender is dropped,
+/// then returns within about a second. A draining node keeps responding, so that `/readyz` can
+/// report the drain. Dropping the future closes all connections immediately. Accept errors are
+/// retried.
 pub async fn serve(
     plan: ServerPlan,
     listener: TcpListener,
@@ -104,7 +105,7 @@ pub async fn serve(
     drain: DrainWatch,
 ) {
     let credentials = Credentials::new(&plan, Arc::clone(&api));
-    let (scope, terminators) = (Scope::Admin(credentials.clone()), Terminators::default());
+    let (scope, terminators) = (Scope::Admin(credentials.clone()), TerminatorCache::default());
     let has_token = plan.token.is_some();
     tokio::select! {
         () = serve_scope(Shared { plan, terminators, scope, api }, listener, drain) => {}
@@ -112,15 +113,15 @@ pub async fn serve(
     }
 }
 
-/// Answers on `listener`, as [`serve`] does, whatever is asked by whether the node is ready: 200 or
-/// 503, and a word. One request a connection, within seconds.
+/// Like [`serve`], but responds to every request with the node's readiness: 200 or 503. Each
+/// connection serves one request and has short timeouts.
 pub async fn serve_readiness(listener: TcpListener, api: Arc<dyn NodeApi>, drain: DrainWatch) {
     let plan = ServerPlan {
         header_timeout: PROBE_TIMEOUT,
         max_age: PROBE_TIMEOUT * 2,
         ..ServerPlan::new(None)
     };
-    let (scope, terminators) = (Scope::Readiness, Terminators::default());
+    let (scope, terminators) = (Scope::Readiness, TerminatorCache::default());
     serve_scope(Shared { plan, terminators, scope, api }, listener, drain).await;
 }
 
@@ -133,7 +134,7 @@ async fn serve_scope(shared: Shared, listener: TcpListener, mut drain: DrainWatc
         let accepted = tokio::select! {
             biased;
             () = drain.reached(Draining::Over) => break,
-            () = connections.one_ended() => continue,
+            () = connections.join_next() => continue,
             accepted = std::future::poll_fn(|cx| spare.poll_accept(&listener, cx)) => accepted,
         };
         match accepted {
@@ -143,7 +144,7 @@ async fn serve_scope(shared: Shared, listener: TcpListener, mut drain: DrainWatc
                 connections.add(handle_connection(stream, Arc::clone(&shared), drain.clone()));
             }
             Err(error) => {
-                // Logged once per series of failures: ten lines a second would flood the log.
+                // Log only the first of consecutive failures, which repeat ten times per second.
                 if !std::mem::replace(&mut failing, true) {
                     tracing::warn!(%error, "admin listener accept failed; retrying");
                 }
@@ -152,29 +153,30 @@ async fn serve_scope(shared: Shared, listener: TcpListener, mut drain: DrainWatc
         }
     }
     drop(listener);
-    connections.all_ended().await;
+    connections.join_all().await;
 }
 
-/// One connection, from its first byte to its last.
+/// Serves one connection, terminating TLS if the client starts a handshake.
 async fn handle_connection(stream: TcpStream, shared: Arc<Shared>, drain: DrainWatch) {
     let Ok(local) = stream.local_addr() else { return };
-    // Responses are written whole; without the option they are only slower.
+    // TCP_NODELAY only affects latency, so a failure is harmless.
     let _ = stream.set_nodelay(true);
     let certificate = match shared.scope {
         Scope::Admin(_) => shared.api.admin_certificate(),
         Scope::Readiness => None,
     };
     let mut link = Link { local, secure: false, has_tls: certificate.is_some() };
-    let patience = shared.plan.header_timeout;
+    let header_timeout = shared.plan.header_timeout;
     if let Some(certificate) = certificate {
-        match tls::begins_with_tls(&stream, patience).await {
+        match tls::begins_with_tls(&stream, header_timeout).await {
             None => return,
             Some(false) => {}
             Some(true) => {
                 link.secure = true;
-                // The configuration was refused if this certificate could not be shown.
-                let Ok(terminator) = shared.terminators.of(certificate) else { return };
-                let accepted = tokio::time::timeout(patience, terminator.accept_plainly(stream));
+                // Configuration validation has already checked this certificate.
+                let Ok(terminator) = shared.terminators.get(certificate) else { return };
+                let accepted =
+                    tokio::time::timeout(header_timeout, terminator.accept_plainly(stream));
                 let Ok(Ok((stream, _))) = accepted.await else { return };
                 return serve_connection(stream, link, shared, drain).await;
             }
@@ -205,7 +207,7 @@ async fn serve_connection(
     let connection = builder.serve_connection(TokioIo::new(stream), service);
     tokio::pin!(connection);
     tokio::select! {
-        // Garbage, resets and timeouts are the client's problem, not logged here.
+        // Malformed requests, resets and timeouts are client errors and are not logged.
         _ = connection.as_mut() => return,
         () = drain.reached(Draining::Over) => {}
         () = tokio::time::sleep_until(closes.into()) => {}
@@ -256,11 +258,12 @@ async fn handle(
             Err(rejection) => *rejection,
         },
         Ok(Err(_)) => routes::too_large(),
-        Err(_) => routes::too_slow(),
+        Err(_) => routes::body_timeout(),
     }
 }
 
-/// Descriptors kept open (of `/dev/null`), closed one by one when accepting finds none left.
+/// Open descriptors of `/dev/null`, which are closed one at a time when accept runs out of
+/// descriptors.
 #[derive(Default)]
 struct SpareDescriptors(Vec<File>);
 
@@ -284,11 +287,11 @@ impl SpareDescriptors {
         accepted.map_ok(|(stream, _)| stream)
     }
 
-    /// Opens again what was released, as far as descriptors are left.
+    /// Reopens released descriptors, as far as the limit allows.
     fn refill(&mut self) {
         while self.0.len() < SPARE_DESCRIPTORS {
-            let Ok(nothing) = File::open("/dev/null") else { return };
-            self.0.push(nothing);
+            let Ok(file) = File::open("/dev/null") else { return };
+            self.0.push(file);
         }
     }
 
@@ -298,7 +301,7 @@ impl SpareDescriptors {
     }
 }
 
-/// The live connections, oldest first.
+/// The open connections, oldest first.
 #[derive(Default)]
 struct Connections {
     tasks: JoinSet<()>,
@@ -323,8 +326,8 @@ impl Connections {
         }
     }
 
-    /// Resolves when one has ended and was removed; never while there is none.
-    async fn one_ended(&mut self) {
+    /// Waits for a connection to finish and removes it. Stays pending while there are none.
+    async fn join_next(&mut self) {
         match self.tasks.join_next().await {
             Some(Err(error)) if error.is_panic() => {
                 tracing::error!("admin request handler panicked; connection closed");
@@ -334,8 +337,8 @@ impl Connections {
         }
     }
 
-    async fn all_ended(mut self) {
-        // The tasks bound themselves by CLOSE_GRACE; this is for one that could not run.
+    async fn join_all(mut self) {
+        // Each task finishes within CLOSE_GRACE. This timeout covers one that is not scheduled.
         let ended = async { while self.tasks.join_next().await.is_some() {} };
         let _ = tokio::time::timeout(CLOSE_GRACE * 2, ended).await;
     }

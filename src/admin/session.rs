@@ -1,10 +1,11 @@
-//! Sessions of browsers: who has shown the token once gets a cookie, for an `EventSource` and a link
-//! send no header, and a token in a URL stands in logs.
+//! Browser sessions. A browser presents the token once and receives a cookie, because `EventSource`
+//! and links cannot send headers, and a token in a URL would appear in logs.
 //!
-//! The cookie is `EXPIRES.MAC`, made with a key of this start of the node and the token: nothing is
-//! kept, and another token or a restart ends all sessions. Browsers send it to every port of the host
-//! (RFC 6265, section 8.5), a backend's among them, so it only lets its holder read. To change things the
-//! page shows a second MAC, which it keeps where no other port gets at it.
+//! The cookie is `EXPIRES.MAC`, keyed with the token and a per-process secret. Sessions are
+//! therefore stateless, and end with a restart or a token change. Browsers send cookies to every
+//! port of a host (RFC 6265, section 8.5), including those of backends, so the cookie only grants
+//! read access. Changes also require a second MAC, the change token, which the page keeps in
+//! per-origin storage.
 
 use std::time::Duration;
 
@@ -13,15 +14,15 @@ use base64ct::{Base64UrlUnpadded, Encoding};
 use hyper::HeaderMap;
 use hyper::header::COOKIE;
 
-/// What the cookies of all nodes begin with; the rest is this start's own, or two nodes behind one
-/// name would replace each other's.
-const NAME: &str = "tidegate_session_";
-/// The field with the second MAC.
-pub const CHANGE: &str = "x-tidegate-change";
-/// A working day and a bit.
-const LENGTH: Duration = Duration::from_secs(12 * 3600);
+/// The prefix of the cookie name. The suffix is unique per process, so that nodes behind one host
+/// name do not overwrite each other's cookies.
+const COOKIE_PREFIX: &str = "tidegate_session_";
+/// The header that carries the change token.
+pub const CHANGE_HEADER: &str = "x-tidegate-change";
+/// Long enough for a working day.
+const LIFETIME: Duration = Duration::from_secs(12 * 3600);
 
-/// Makes and checks sessions.
+/// Issues and verifies sessions.
 #[derive(Clone, Debug)]
 pub struct Sessions {
     key: Key,
@@ -29,29 +30,29 @@ pub struct Sessions {
     name: String,
 }
 
-/// A session that has begun.
+/// The credentials of a new session.
 #[derive(Clone, Debug)]
 pub struct NewSession {
     /// The value of `Set-Cookie`.
     pub cookie: String,
-    /// What lets its page change things.
+    /// The change token.
     pub change: String,
 }
 
 impl Sessions {
-    /// For `token`; `secret` is random.
+    /// Derives the session key from `token` and a random `secret`.
     pub fn new(secret: &[u8; 32], token: &str) -> Sessions {
         let key = Key::new(HMAC_SHA256, &[secret, token.as_bytes()].concat());
         let own = Base64UrlUnpadded::encode_string(&sign(&key, b"name").as_ref()[..6]);
-        Sessions { key, name: format!("{NAME}{own}") }
+        Sessions { key, name: format!("{COOKIE_PREFIX}{own}") }
     }
 
-    /// Begins a session at `now`, in seconds since 1970. `secure`: its cookie is for TLS alone.
+    /// Starts a session at `now`, in Unix seconds. `secure` restricts the cookie to HTTPS.
     pub fn begin(&self, now: u64, secure: bool) -> NewSession {
-        let expires = (now + LENGTH.as_secs()).to_string();
+        let expires = (now + LIFETIME.as_secs()).to_string();
         let value = format!("{expires}.{}", self.mac("read", &expires));
         NewSession {
-            cookie: self.cookie(&value, LENGTH, secure),
+            cookie: self.cookie(&value, LIFETIME, secure),
             change: self.mac("change", &expires),
         }
     }
@@ -61,31 +62,31 @@ impl Sessions {
         self.cookie("", Duration::ZERO, false)
     }
 
-    /// Whether the request has the cookie of a session that still holds.
-    pub fn holds(&self, headers: &HeaderMap, now: u64) -> bool {
+    /// Whether the request has a valid, unexpired session cookie.
+    pub fn is_valid(&self, headers: &HeaderMap, now: u64) -> bool {
         self.expiry(headers, now).is_some()
     }
 
-    /// Whether it also comes from the page that began it.
+    /// Whether the request has a valid session cookie and the matching change token.
     pub fn may_change(&self, headers: &HeaderMap, now: u64) -> bool {
-        let shown = headers.get(CHANGE).and_then(|value| value.to_str().ok());
+        let presented = headers.get(CHANGE_HEADER).and_then(|value| value.to_str().ok());
         let expires = self.expiry(headers, now);
-        expires.zip(shown).is_some_and(|(expires, mac)| self.made("change", expires, mac))
+        expires.zip(presented).is_some_and(|(expires, mac)| self.verify_mac("change", expires, mac))
     }
 
-    /// When the request's session ends, as its cookie has it.
+    /// The expiry time in the request's session cookie, if the cookie is valid.
     fn expiry<'a>(&self, headers: &'a HeaderMap, now: u64) -> Option<&'a str> {
-        // Others may have set cookies of the same host that are no text.
+        // Other cookies of this host may not be valid UTF-8.
         let cookies =
             headers.get_all(COOKIE).iter().flat_map(|value| value.as_bytes().split(|c| *c == b';'));
         let own = cookies.filter_map(|cookie| str::from_utf8(cookie.trim_ascii()).ok());
         let values = own.filter_map(|cookie| cookie.strip_prefix(&self.name)?.strip_prefix('='));
-        let mut held = values.filter_map(|value| {
+        let mut valid = values.filter_map(|value| {
             let (expires, mac) = value.split_once('.')?;
-            let holds = expires.parse::<u64>().is_ok_and(|expires| now < expires);
-            (holds && self.made("read", expires, mac)).then_some(expires)
+            let is_valid = expires.parse::<u64>().is_ok_and(|expires| now < expires);
+            (is_valid && self.verify_mac("read", expires, mac)).then_some(expires)
         });
-        held.next()
+        valid.next()
     }
 
     fn mac(&self, purpose: &str, expires: &str) -> String {
@@ -93,14 +94,14 @@ impl Sessions {
         Base64UrlUnpadded::encode_string(mac.as_ref())
     }
 
-    fn made(&self, purpose: &str, expires: &str, mac: &str) -> bool {
+    fn verify_mac(&self, purpose: &str, expires: &str, mac: &str) -> bool {
         let signed = format!("{purpose} {expires}");
         Base64UrlUnpadded::decode_vec(mac)
             .is_ok_and(|mac| verify(&self.key, signed.as_bytes(), &mac).is_ok())
     }
 
-    fn cookie(&self, value: &str, length: Duration, secure: bool) -> String {
-        let (name, seconds) = (&self.name, length.as_secs());
+    fn cookie(&self, value: &str, lifetime: Duration, secure: bool) -> String {
+        let (name, seconds) = (&self.name, lifetime.as_secs());
         let secure = if secure { "; Secure" } else { "" };
         format!("{name}={value}; Max-Age={seconds}; Path=/; HttpOnly; SameSite=Strict{secure}")
     }
@@ -119,39 +120,40 @@ mod tests {
     }
 
     #[test]
-    fn a_session_holds_for_its_time_its_token_and_its_start_alone() {
+    fn a_session_is_bound_to_its_lifetime_token_and_process() {
         let sessions = Sessions::new(&[7; 32], "s3cret");
         let set = sessions.begin(NOW, true).cookie;
         assert!(set.ends_with("; Path=/; HttpOnly; SameSite=Strict; Secure"), "{set}");
         let cookie = set.split(';').next().unwrap();
-        assert!(sessions.holds(&with(cookie), NOW));
+        assert!(sessions.is_valid(&with(cookie), NOW));
         assert!(
-            sessions.holds(&with(&format!("a=Jürgen; {cookie}; c=d")), NOW + LENGTH.as_secs() - 1)
+            sessions
+                .is_valid(&with(&format!("a=Jürgen; {cookie}; c=d")), NOW + LIFETIME.as_secs() - 1)
         );
-        assert!(!sessions.holds(&with(cookie), NOW + LENGTH.as_secs()));
-        assert!(!Sessions::new(&[7; 32], "other").holds(&with(cookie), NOW));
+        assert!(!sessions.is_valid(&with(cookie), NOW + LIFETIME.as_secs()));
+        assert!(!Sessions::new(&[7; 32], "other").is_valid(&with(cookie), NOW));
         let other = Sessions::new(&[8; 32], "s3cret");
-        assert!(!other.holds(&with(cookie), NOW));
-        assert_ne!(other.name, sessions.name, "one would replace the other");
+        assert!(!other.is_valid(&with(cookie), NOW));
+        assert_ne!(other.name, sessions.name, "the cookies would overwrite each other");
     }
 
     #[test]
-    fn who_has_the_cookie_alone_changes_nothing() {
+    fn the_cookie_alone_does_not_allow_changes() {
         let sessions = Sessions::new(&[7; 32], "s3cret");
-        let begun = sessions.begin(NOW, true);
-        let cookie = begun.cookie.split(';').next().unwrap();
+        let session = sessions.begin(NOW, true);
+        let cookie = session.cookie.split(';').next().unwrap();
         let mut headers = with(cookie);
         assert!(!sessions.may_change(&headers, NOW));
-        let change = HeaderName::from_static(CHANGE);
+        let change = HeaderName::from_static(CHANGE_HEADER);
         let read = cookie.split_once('.').unwrap().1;
-        for (shown, may) in [(&*begun.change, true), (read, false), ("", false)] {
-            headers.insert(change.clone(), HeaderValue::from_str(shown).unwrap());
-            assert_eq!(sessions.may_change(&headers, NOW), may, "{shown}");
+        for (presented, may) in [(&*session.change, true), (read, false), ("", false)] {
+            headers.insert(change.clone(), HeaderValue::from_str(presented).unwrap());
+            assert_eq!(sessions.may_change(&headers, NOW), may, "{presented}");
         }
     }
 
     #[test]
-    fn no_other_value_is_a_session() {
+    fn forged_cookies_are_rejected() {
         let sessions = Sessions::new(&[7; 32], "s3cret");
         let cookie = sessions.begin(NOW, false).cookie;
         let (expires, mac) = cookie.split(';').next().unwrap().split_once('.').unwrap();
@@ -164,8 +166,8 @@ mod tests {
             format!("{}=.{mac}", sessions.name),
             format!("{expires}.{}", &mac[1..]),
         ] {
-            assert!(!sessions.holds(&with(&forged), NOW), "{forged}");
+            assert!(!sessions.is_valid(&with(&forged), NOW), "{forged}");
         }
-        assert!(!sessions.holds(&HeaderMap::new(), NOW));
+        assert!(!sessions.is_valid(&HeaderMap::new(), NOW));
     }
 }

@@ -1,4 +1,4 @@
-//! The configuration that a node runs, as its API shows it.
+//! The running configuration, as returned by the API.
 
 use std::collections::BTreeMap;
 
@@ -7,21 +7,21 @@ use serde::{Deserialize, Serialize};
 use super::commands::CommandError;
 use super::query::Query;
 
-/// What of it is asked for.
+/// The parameters of `GET /api/v1/config`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConfigQuery {
-    /// Only what differs from its default.
+    /// Omit values that equal their defaults.
     pub changed: bool,
     /// Only this rule.
     pub rule: Option<String>,
 }
 
 impl ConfigQuery {
-    /// What the parameters of a request ask for.
+    /// Parses the query parameters.
     ///
     /// # Errors
-    /// What is wrong with it, in words.
-    pub(super) fn of(query: &Query) -> Result<ConfigQuery, CommandError> {
+    /// A value is invalid.
+    pub(super) fn parse(query: &Query) -> Result<ConfigQuery, CommandError> {
         let changed = match query.get("changed") {
             None | Some("false") => false,
             Some("" | "true") => true,
@@ -39,13 +39,13 @@ impl ConfigQuery {
 /// `GET /api/v1/config`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ShownConfig {
-    /// The digest of the whole, as `GET /api/v1/status` has it.
+    /// The digest of the entire configuration, as in `GET /api/v1/status`.
     pub digest: String,
     /// The configuration, with its defaults and without secrets.
     pub config: serde_json::Value,
-    /// Where each value that is not a default comes from, by its field: `rules[0].listen`.
+    /// The source of each non-default value, by path, such as `rules[0].listen`.
     pub origins: BTreeMap<String, String>,
-    /// The same with remarks, as a file has it: `GET /api/v1/config?format=yaml`.
+    /// The configuration as commented YAML, for `?format=yaml`.
     #[serde(skip)]
     pub yaml: String,
 }

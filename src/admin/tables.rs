@@ -1,7 +1,7 @@
-//! Tables that the commands print for people, in aligned columns.
+//! Formats API responses as aligned tables for the CLI.
 //!
-//! Addresses and names are always whole: who copies one, or has a script cut a column out, gets what
-//! there is. On a terminal that is too narrow only remarks give way.
+//! Addresses and names are never truncated, so they are safe to copy or to extract in a script. On
+//! a narrow terminal, only descriptive columns are shortened.
 
 mod backends;
 mod bans;

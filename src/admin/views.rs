@@ -1,9 +1,9 @@
-//! Views: what the API shows of a node as it is now. A node shows its own, or with `?nodes=all`
-//! those of every node.
+//! Views are the read-only endpoints that describe a node's current state. With `?nodes=all`, a
+//! node also collects the view from its peers.
 
 use serde::{Deserialize, Serialize};
 
-/// A view. Nodes ask each other for it by its name here.
+/// A view. The variant names are part of the protocol between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum View {

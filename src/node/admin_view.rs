@@ -1,4 +1,4 @@
-//! The node as the admin API shows it, read at the moment of each request.
+//! Implements the admin API for a node. Each request reads the node's current state.
 
 mod backends;
 mod bans;
@@ -18,14 +18,14 @@ use crate::admin::commands::{Command, CommandError};
 use crate::admin::connections::AboutConnections;
 use crate::admin::event_query::EventQuery;
 use crate::admin::limited_clients::{ClientFilter, LimitedClients};
-use crate::admin::node_api::{NodeApi, STOPPED, Waiting};
+use crate::admin::node_api::{ApiFuture, NodeApi, STOPPED};
 use crate::admin::overview::{Overview, Plots};
 use crate::admin::shown_config::{ConfigQuery, ShownConfig};
 use crate::admin::{View, api_types};
 use crate::base::metrics::Sink;
 use crate::net::tls::Certificate;
 
-/// A node as admin sees it. Weak: the admin listener must not keep its node alive.
+/// A weak reference, so that the admin listener does not keep its node alive.
 pub(super) struct AdminView(pub(super) Weak<Node>);
 
 impl AdminView {
@@ -59,7 +59,7 @@ impl NodeApi for AdminView {
         self.read(bans::view)
     }
 
-    fn limited_clients(&self, filter: ClientFilter) -> Waiting<'_, LimitedClients> {
+    fn limited_clients(&self, filter: ClientFilter) -> ApiFuture<'_, LimitedClients> {
         Box::pin(async move {
             match self.0.upgrade() {
                 Some(node) => node.select_limited_clients(&filter).await,
@@ -75,7 +75,7 @@ impl NodeApi for AdminView {
         }
     }
 
-    fn view_of_all(&self, view: View) -> Waiting<'_, api_types::FromNodes<Box<RawValue>>> {
+    fn view_of_all(&self, view: View) -> ApiFuture<'_, api_types::FromNodes<Box<RawValue>>> {
         Box::pin(async move {
             match self.0.upgrade() {
                 Some(node) => node.view_of_all(view).await,
@@ -84,7 +84,7 @@ impl NodeApi for AdminView {
         })
     }
 
-    fn peer_links(&self) -> Waiting<'_, api_types::PeerLinks> {
+    fn peer_links(&self) -> ApiFuture<'_, api_types::PeerLinks> {
         Box::pin(async move {
             match self.0.upgrade() {
                 Some(node) => node.peer_links().await,
@@ -96,7 +96,7 @@ impl NodeApi for AdminView {
     fn events<'a>(
         &'a self,
         query: &'a EventQuery,
-    ) -> Waiting<'a, Result<api_types::Events, String>> {
+    ) -> ApiFuture<'a, Result<api_types::Events, String>> {
         Box::pin(async move {
             match self.0.upgrade() {
                 Some(node) => node.cluster_events(query).await,
@@ -108,12 +108,12 @@ impl NodeApi for AdminView {
     fn overviews(&self) -> watch::Receiver<Arc<Overview>> {
         match self.0.upgrade() {
             Some(node) => node.overviews(),
-            // Its sender is gone, so that nobody waits for more.
+            // The sender is dropped, so subscribers end immediately.
             None => watch::channel(Arc::default()).1,
         }
     }
 
-    fn overview_plots(&self) -> Waiting<'_, Plots> {
+    fn overview_plots(&self) -> ApiFuture<'_, Plots> {
         Box::pin(async move {
             match self.0.upgrade() {
                 Some(node) => node.overview_plots().await,
@@ -124,20 +124,20 @@ impl NodeApi for AdminView {
 
     fn about_connections(
         &self,
-        asked: AboutConnections,
-        everywhere: bool,
-    ) -> Waiting<'_, Result<Box<RawValue>, CommandError>> {
+        operation: AboutConnections,
+        all_nodes: bool,
+    ) -> ApiFuture<'_, Result<Box<RawValue>, CommandError>> {
         Box::pin(async move {
             let stopped = || CommandError::Conflict(STOPPED.to_owned());
             let node = self.0.upgrade().ok_or_else(stopped)?;
-            match everywhere {
-                false => node.about_connections(&asked, usize::MAX).await,
-                true => node.about_connections_everywhere(asked).await,
+            match all_nodes {
+                false => node.about_connections(&operation, usize::MAX).await,
+                true => node.about_connections_everywhere(operation).await,
             }
         })
     }
 
-    fn run_command(&self, command: Command) -> Waiting<'_, Result<String, CommandError>> {
+    fn run_command(&self, command: Command) -> ApiFuture<'_, Result<String, CommandError>> {
         Box::pin(async move {
             match self.0.upgrade() {
                 Some(node) => node.run_command(command).await,
@@ -169,9 +169,9 @@ impl NodeApi for AdminView {
     }
 
     fn admin_token(&self) -> Option<String> {
-        // Whether one is asked for holds until a restart.
-        let asked = |node: &Node| node.boot_plan.admin.token.is_some();
-        self.read(|node| node.plan().admin.token.clone().filter(|_| asked(node)))
+        // Whether a token is required can only change with a restart.
+        let is_required = |node: &Node| node.boot_plan.admin.token.is_some();
+        self.read(|node| node.plan().admin.token.clone().filter(|_| is_required(node)))
     }
 
     fn leave(&self) {

@@ -1,30 +1,30 @@
-//! What several nodes answered.
+//! Responses to queries with `?nodes=all`.
 
 use serde::{Deserialize, Serialize};
 
-/// What every node answered: any view with `?nodes=all`.
+/// The responses of all nodes to a query with `?nodes=all`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct FromNodes<T> {
-    /// By name, the node that was asked first.
+    /// The queried node first, then the others by name.
     pub nodes: Vec<NodeAnswer<T>>,
-    /// Members that are there and gave no answer.
+    /// Members that did not respond.
     pub missing: Vec<NodeMissing>,
 }
 
-/// What one node answered.
+/// The response of one node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NodeAnswer<T> {
     /// Node name.
     pub node: String,
-    /// As the view without `?nodes=all`.
+    /// The same content as without `?nodes=all`.
     pub answer: T,
 }
 
-/// A node that gave no answer.
+/// A node that did not respond.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeMissing {
     /// Node name.
     pub node: String,
-    /// In words that follow the name.
+    /// The reason, phrased to follow the node name.
     pub why: String,
 }

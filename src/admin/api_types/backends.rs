@@ -1,4 +1,4 @@
-//! Backends, and what the nodes think of them.
+//! Backends and their health check results.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -10,102 +10,101 @@ use super::requests::Requests;
 /// `GET /api/v1/backends`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Backends {
-    /// By rule, then in the order of the file.
+    /// Ordered by rule, then as in the configuration.
     pub backends: Vec<Backend>,
 }
 
 /// One backend of one rule.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Backend {
-    /// Rule.
+    /// The pool: `rule` or `rule/route`.
     pub rule: String,
     /// Resolved address.
     pub address: String,
-    /// As configured.
+    /// The configured name or address.
     pub name: String,
     /// `up`, `down`, `drain` or `ejected`; `down` before the first result.
     pub state: String,
     /// Configured weight.
     pub weight: u32,
-    /// Used only when no other can be.
+    /// Whether it is used only when no primary backend is available.
     pub backup: bool,
-    /// Live connections of this node.
+    /// Active connections from this node.
     pub active: u64,
-    /// Live connections of all nodes, the others' as last reported.
+    /// Active connections from all nodes, using each peer's last report.
     #[serde(default)]
     pub cluster_active: u64,
-    /// Most connections, or requests of HTTP, that its limit lets through at once now.
+    /// Current limit on concurrent connections or HTTP requests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<u32>,
-    /// Connections of this node since start.
+    /// Connections from this node since startup.
     pub connections: u64,
-    /// Connects that failed.
+    /// Failed connection attempts.
     pub connect_failures: u64,
-    /// What requests of this node have come to there, and how long answers took to begin; `None`: its
-    /// rule reads none.
+    /// This node's requests and their time to first byte; `None` for TCP rules.
     #[serde(flatten, default, skip_serializing_if = "Option::is_none")]
     pub requests: Option<Requests>,
-    /// Last check's result in words; empty before the first.
+    /// Description of the last health check result; empty before the first check.
     pub last_check: String,
-    /// Verdicts by node name, of every node that checks it: `up` or `down`.
+    /// The result (`up` or `down`) from each node that checks the backend, by node name.
     pub votes: BTreeMap<String, String>,
-    /// The same verdicts with their details.
+    /// The same results with details.
     #[serde(default)]
-    pub opinions: BTreeMap<String, Opinion>,
-    /// Whether this node checks it; otherwise it uses the majority of the nodes that do.
+    pub opinions: BTreeMap<String, CheckResult>,
+    /// Whether this node checks the backend. If not, it follows the majority of the nodes that do.
     #[serde(default)]
     pub checked_here: bool,
-    /// Its circuit, where a circuit breaker may open it.
+    /// The circuit breaker state, if a breaker is configured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub circuit: Option<Circuit>,
 }
 
 impl Backend {
-    /// For how many seconds it has been `verdict`, by most of the nodes that find it so.
+    /// Seconds for which the backend has been `verdict`, according to most nodes with that result.
     ///
-    /// One of them may have missed a moment in which it was otherwise, or be cut off from it all the
-    /// while. A node that has found it so since its first check says how long that is at least.
-    pub fn found_for(&self, verdict: &str) -> Option<f64> {
+    /// A single node may have missed a brief change, or may be partitioned from the backend. A node
+    /// whose result has never changed only provides a lower bound.
+    pub fn time_in_state(&self, verdict: &str) -> Option<f64> {
         let agree = || self.opinions.values().filter(|opinion| opinion.verdict == verdict);
-        let holds = |seconds: &f64| {
+        let has_majority = |seconds: &f64| {
             let longer = agree().filter(|opinion| opinion.since_s >= *seconds).count();
-            let changed = |opinion: &&Opinion| opinion.since_s < *seconds && opinion.seq > 1;
-            // It is up as long as some find it up, and down when no others do.
+            let changed = |opinion: &&CheckResult| opinion.since_s < *seconds && opinion.seq > 1;
+            // A tie favors `up`: a backend is up while any node can reach it.
             match longer.cmp(&agree().filter(changed).count()) {
                 Ordering::Equal => verdict == "up",
                 order => order.is_gt(),
             }
         };
-        agree().map(|opinion| opinion.since_s).filter(holds).max_by(f64::total_cmp)
+        agree().map(|opinion| opinion.since_s).filter(has_majority).max_by(f64::total_cmp)
     }
 }
 
-/// The circuit of a backend.
+/// The circuit breaker of a backend.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Circuit {
-    /// `closed`; `open`: it gets no requests, and its `state` is `ejected`; `half_open`: one request
-    /// decides whether it gets more.
+    /// `closed`, `open` (the backend is `ejected` and receives no requests) or `half_open` (one
+    /// probe request decides whether the circuit closes).
     pub state: String,
     /// Why it is open.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// For how long it has been open, seconds.
+    /// Seconds since the circuit opened.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub open_s: Option<f64>,
 }
 
-/// One node's verdict on a backend.
+/// One node's health check result for a backend.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Opinion {
+pub struct CheckResult {
     /// `up` or `down`.
     pub verdict: String,
-    /// Seconds since the verdict last changed.
+    /// Seconds since the result last changed.
     pub since_s: f64,
-    /// Consecutive results with this verdict; of a peer, as of its last report.
+    /// Consecutive checks with this result. For a peer, as of its last report.
     pub streak: u32,
-    /// Duration of a successful check, milliseconds; of a peer, as of its last report. `None`
-    /// before the first.
+    /// Duration of a successful check in milliseconds; `None` before the first one. For a peer, as
+    /// of its last report.
     pub latency_ms: Option<f64>,
-    /// How often that node's verdict has changed.
+    /// The number of times that the node's result has changed.
     pub seq: u64,
 }

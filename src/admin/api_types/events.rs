@@ -1,37 +1,37 @@
-//! What happened in the cluster.
+//! Cluster events.
 
 use serde::{Deserialize, Serialize};
 
 use super::all_nodes::NodeMissing;
 
-/// `GET /api/v1/events`: what happened in the whole cluster.
+/// `GET /api/v1/events`: the events of all nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Events {
-    /// In order of time.
+    /// In chronological order.
     pub events: Vec<Event>,
-    /// `after` of the next request, which any node takes.
+    /// The cursor to pass as `after` in the next request, to any node.
     pub next: String,
-    /// Events that are no longer kept, or were too many for one answer.
+    /// The number of events omitted because they expired or did not fit in the response.
     pub left_off: u64,
-    /// Members whose events are missing; they come when the member answers again.
+    /// Members that did not respond. Their events are delivered once they respond again.
     pub missing: Vec<NodeMissing>,
 }
 
 /// One event.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// No other event has it.
+    /// A unique ID.
     pub id: String,
-    /// When, by the clock of `node`.
+    /// The time according to the clock of `node`.
     pub time: String,
-    /// The node that saw it first.
+    /// The node that reported it first.
     pub node: String,
-    /// All nodes that had seen it when it was read, `node` included.
+    /// All nodes that have reported it so far, including `node`.
     pub seen_by: Vec<String>,
-    /// Its kind: `node_failed`, `backend_down`, `client_banned`, …; a later version may have more.
+    /// The type, such as `node_failed` or `backend_down`. Later versions may add types.
     pub kind: String,
     /// A node, a client, or `rule/backend`.
     pub subject: String,
-    /// The whole of it, for people.
+    /// A human-readable description.
     pub text: String,
 }

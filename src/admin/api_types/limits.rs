@@ -21,7 +21,7 @@ pub struct Limit {
     pub scope: String,
     /// `token_bucket` or `fixed_window`.
     pub algorithm: String,
-    /// What it counts: `connections` or `requests`.
+    /// The unit: `connections` or `requests`.
     #[serde(default)]
     pub counts: String,
     /// Admissions per second.
@@ -31,27 +31,27 @@ pub struct Limit {
     pub rate_text: String,
     /// Burst.
     pub burst: f64,
-    /// Admitted by this node since start.
+    /// Admitted by this node since startup.
     pub admitted: u64,
-    /// Refused by this node since start.
+    /// Rejected by this node since startup.
     pub refused: u64,
     /// Keys tracked.
     pub keys: u64,
-    /// Most keys tracked.
+    /// Maximum number of tracked keys.
     pub max_keys: u64,
     /// Served without being tracked because the table was full.
     pub untracked: u64,
-    /// Tokens debited because peers spent them.
+    /// Tokens deducted because peers used them.
     pub spent_elsewhere: u64,
-    /// Whether it only counts and refuses no client.
+    /// Whether the limit only counts rejections without enforcing them.
     pub shadow: bool,
-    /// Whether all clients together have what is allowed, and not each of them.
+    /// Whether all clients share one quota.
     #[serde(default)]
     pub shared: bool,
-    /// Levels that this node received from owners of keys.
+    /// Levels (a key's remaining tokens across the cluster) received from key owners.
     pub levels_told: u64,
-    /// Sum over them of the difference to this node's own view, in tokens.
+    /// Sum of the differences between those levels and this node's buckets, in tokens.
     pub level_error: u64,
-    /// Sum over them of the tokens that were not in the received level yet.
+    /// Sum of the locally used tokens that those levels did not include yet.
     pub unsynced: u64,
 }

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// `GET /api/v1/members`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Members {
-    /// This node's name; empty when it is alone.
+    /// This node's name.
     #[serde(rename = "self")]
     pub own: String,
     /// All known nodes, this one included.
@@ -37,18 +37,18 @@ pub struct Member {
     pub own: bool,
     /// Digest of its configuration; empty until received.
     pub config_digest: String,
-    /// Node id, hex.
+    /// Node ID in hexadecimal.
     pub node_id: String,
-    /// Boot id, hex.
+    /// Boot ID in hexadecimal.
     pub boot_id: String,
     /// Its version; empty until received.
     pub version: String,
-    /// The names of its gossip keys, the one that seals first; none in plaintext.
+    /// The numbers of its gossip keys, primary first; empty with plaintext gossip.
     #[serde(default)]
     pub keys: Vec<u8>,
     /// Seconds since its state last changed.
     pub since_s: f64,
-    /// Milliseconds that it usually takes to answer this node; none until it has, and of this node.
+    /// Typical round-trip time in milliseconds; `None` for this node and before the first reply.
     #[serde(default)]
     pub round_trip_ms: Option<f64>,
     /// Whether another active member has the same name.

@@ -1,11 +1,11 @@
-//! What operators have ordered: bans, and overrides of backends.
+//! Overrides issued by operators: bans and backend changes.
 
 use serde::{Deserialize, Serialize};
 
 /// `GET /api/v1/bans`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Bans {
-    /// In the order of addresses.
+    /// Ordered by address.
     pub bans: Vec<Ban>,
 }
 
@@ -14,16 +14,16 @@ pub struct Bans {
 pub struct Ban {
     /// An address or a network.
     pub client: String,
-    /// Seconds until it ends; `None`: it ends when it is lifted.
+    /// Seconds until the ban expires; `None` for a permanent ban.
     pub left_s: Option<f64>,
-    /// When it ends, seconds since 1970.
+    /// Expiry time in Unix seconds.
     #[serde(default)]
     pub expires_s: Option<f64>,
-    /// Whether live connections were closed.
+    /// Whether open connections were closed.
     pub cut: bool,
-    /// The node where it was ordered.
+    /// The node that received the command.
     pub by: String,
-    /// About when it was ordered, RFC 3339 UTC.
+    /// Approximate time of the command, RFC 3339 UTC.
     pub since: String,
 }
 
@@ -36,12 +36,12 @@ pub struct BackendOverride {
     pub backend: String,
     /// `drain`, `add`, `remove` or `weight`.
     pub act: String,
-    /// Of `add` and `weight`.
+    /// The weight, for `add` and `weight`.
     pub weight: Option<u32>,
-    /// The node where it was ordered.
+    /// The node that received the command.
     pub by: String,
-    /// About when it was ordered, RFC 3339 UTC.
+    /// Approximate time of the command, RFC 3339 UTC.
     pub since: String,
-    /// Why it has no effect on this node; `None`: it has.
+    /// Why the override has no effect on this node; `None` if it applies.
     pub idle: Option<String>,
 }

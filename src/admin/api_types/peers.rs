@@ -1,62 +1,62 @@
-//! The ways between a node and its peers.
+//! Connectivity between a node and its peers.
 
 use serde::{Deserialize, Serialize};
 
-/// `GET /api/v1/peers`: whether this node and its peers hear each other. Each is asked for it.
+/// `GET /api/v1/peers`: tests connectivity to and from each peer.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct PeerLinks {
-    /// One for each peer that is there.
+    /// One entry per active peer.
     pub peers: Vec<PeerLink>,
-    /// Those that should be there: they have failed, or the configuration names them.
+    /// Peers that have failed, or that are configured but not members.
     #[serde(default)]
     pub absent: Vec<AbsentLink>,
 }
 
-/// This node and a peer that is no member now.
+/// Connectivity to a peer that is not an active member.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct AbsentLink {
-    /// The peer's name; its address where that is not known.
+    /// The peer's name, or its address if the name is unknown.
     pub node: String,
     /// Its gossip address.
     pub address: String,
-    /// Whether it was a member, and has failed.
+    /// Whether it was a member and has failed.
     pub failed: bool,
-    /// Seconds since a datagram (UDP) last came from it, since it is absent; `None`: none did.
+    /// Seconds since its last UDP datagram; `None` if none has arrived while it was absent.
     pub heard_s: Option<f64>,
-    /// Why its datagrams are dropped; `None`: they are not, as far as keys and labels go.
+    /// Why its datagrams are dropped; `None` if no key or label mismatch was detected.
     pub rejected: Option<String>,
-    /// Why no stream (TCP) to it opens; `None`: one does.
+    /// Why a TCP connection to it fails; `None` if it succeeds.
     pub fault: Option<String>,
-    /// Its machine answers that nobody listens there.
+    /// Whether its host refused the connection.
     pub refused: bool,
-    /// A stream opens, and its node does nothing with it.
+    /// Whether the connection was accepted but the node did not respond.
     #[serde(default)]
     pub hangs: bool,
 }
 
-/// This node and one peer.
+/// Connectivity to an active peer.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct PeerLink {
     /// The peer's name.
     pub node: String,
     /// Its gossip address.
     pub address: String,
-    /// Seconds since its last datagram (UDP) came here; `None`: none did.
+    /// Seconds since its last UDP datagram arrived; `None` if none has.
     pub heard_s: Option<f64>,
-    /// Whether datagrams that were sent for this question came to the peer; `None`: not known.
+    /// Whether the test datagrams reached the peer; `None` if unknown.
     pub reached: Option<bool>,
-    /// Whether some came back from it; `None`: not known, for none came, and it may have sent none.
+    /// Whether the peer's test datagrams arrived; `None` if none did and it may not have sent any.
     pub reached_back: Option<bool>,
-    /// Whether it answered, so that the three that follow say something.
+    /// Whether the peer responded. The next three fields are only meaningful if it did.
     pub asked: bool,
-    /// Seconds since the last datagram of this node came there; `None`: none did.
+    /// Seconds since the peer last received a datagram from this node; `None` if it never has.
     pub hears_s: Option<f64>,
-    /// Why it cannot open a stream (TCP) to this node; `None`: it can.
+    /// Why the peer cannot connect to this node over TCP; `None` if it can.
     pub fault_back: Option<String>,
-    /// How far its clock is ahead of this node's, milliseconds.
+    /// How far the peer's clock is ahead of this node's, in milliseconds.
     pub clock_ahead_ms: Option<i64>,
-    /// Why no stream to it works; `None`: one does, or nobody knows.
+    /// Why a TCP connection to the peer fails; `None` if it succeeds or was not tested.
     pub fault: Option<String>,
-    /// Why it was not asked, or has no answer, though nothing is wrong with the way to it.
+    /// Why the peer was not queried or did not respond, for reasons other than connectivity.
     pub unasked: Option<String>,
 }

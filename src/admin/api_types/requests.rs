@@ -1,30 +1,30 @@
-//! Requests of HTTP, as rules, routes and backends count them.
+//! HTTP request counters of rules, routes and backends.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// Requests of HTTP since start.
+/// HTTP requests since startup.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Requests {
-    /// All that were answered.
+    /// Completed requests.
     pub requests: u64,
-    /// Of them, by a status of 500 and more, or by one of gRPC that says as much.
+    /// Requests with a 5xx status, an equivalent gRPC status or a truncated response.
     pub errors: u64,
-    /// By the class of their status: `2xx`.
+    /// Requests by status class, such as `2xx`.
     pub statuses: BTreeMap<String, u64>,
-    /// Calls of gRPC among them, by the name of their status; left out where there are none.
+    /// gRPC calls by status name; omitted if there are none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub grpc_statuses: BTreeMap<String, u64>,
-    /// How long they took.
+    /// Latency percentiles.
     pub latency_ms: Latency,
 }
 
-/// Times within which a share of the requests was answered, milliseconds; `None`: there was none.
+/// Latency percentiles in milliseconds; `None` if there were no requests.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Latency {
-    /// Half of them.
+    /// The median.
     pub p50: Option<f64>,
-    /// 99 of 100.
+    /// The 99th percentile.
     pub p99: Option<f64>,
 }

@@ -12,7 +12,7 @@ pub struct Rules {
     /// The node that the counters belong to; empty if it runs an older version.
     #[serde(default)]
     pub node: String,
-    /// In the order of the file.
+    /// In configuration order.
     pub rules: Vec<Rule>,
 }
 
@@ -25,30 +25,30 @@ pub struct Rule {
     pub listen: Vec<String>,
     /// Balancing policy, as in the configuration.
     pub balance: String,
-    /// Live connections.
+    /// Open client connections.
     pub active: u64,
     /// Connections accepted since start.
     pub connections: u64,
-    /// Live connections of HTTP/2; `None`: it reads no requests.
+    /// Open HTTP/2 client connections; `None` for TCP rules.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http2: Option<u64>,
-    /// Ended sessions by reason.
+    /// Closed connections by reason.
     pub outcomes: BTreeMap<String, u64>,
     /// Bytes from clients.
     pub bytes_up: u64,
     /// Bytes to clients.
     pub bytes_down: u64,
-    /// Backends that can be used, of `backends_total`.
+    /// Available backends.
     pub backends_up: usize,
     /// All backends.
     pub backends_total: usize,
-    /// Whether too few are healthy and all are used.
+    /// Whether the rule is below its panic threshold and uses all backends.
     pub panic: bool,
-    /// Its requests, all together; `None`: it reads none.
+    /// The requests of all routes; `None` for TCP rules.
     #[serde(flatten, default, skip_serializing_if = "Option::is_none")]
     pub requests: Option<Requests>,
-    /// The same by route, in the order of the file; one without a name stands for the rule's own
-    /// backends, and `#none` for requests that took no route.
+    /// Requests by route, in configuration order. The unnamed route is the rule's own backends, and
+    /// `#none` counts requests for which no route was selected.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub routes: Vec<Route>,
 }
@@ -61,8 +61,8 @@ pub struct Route {
     /// Its requests.
     #[serde(flatten)]
     pub requests: Requests,
-    /// The weights of its groups of backends, by the names that `GET /api/v1/backends` has for them; none where there is one
-    /// group.
+    /// The weight of each backend group, by its pool name in `GET /api/v1/backends`. Empty if the
+    /// route has a single group.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub groups: BTreeMap<String, u32>,
 }

@@ -11,17 +11,17 @@ use super::overrides::BackendOverride;
 pub struct Status {
     /// Node name.
     pub node: String,
-    /// Version of the program.
+    /// Version of the binary.
     pub version: String,
     /// Seconds since start.
     pub uptime_s: f64,
-    /// What `/readyz` says.
+    /// Whether `/readyz` returns 200.
     pub ready: bool,
-    /// Why not ready, empty when it is.
+    /// Why the node is not ready; empty if it is.
     pub not_ready: Vec<String>,
     /// The running configuration, and whether the last one that was read is valid.
     pub config: ConfigStatus,
-    /// Live connections.
+    /// Open client connections.
     pub connections: u64,
     /// Worker threads.
     pub workers: usize,
@@ -29,36 +29,36 @@ pub struct Status {
     pub pid: u32,
     /// Gossip, when this node is in a cluster.
     pub gossip: Option<GossipStatus>,
-    /// Bans in force.
+    /// Active bans.
     #[serde(default)]
     pub bans: usize,
-    /// Overrides of backends.
+    /// Backend overrides.
     #[serde(default)]
     pub overlay: Vec<BackendOverride>,
-    /// Why the certificates in their files are not used, while that is so; a line for each.
+    /// Why TLS files failed to load, one error per line; `None` if all are in use.
     #[serde(default)]
     pub certificates_fault: Option<String>,
-    /// Certificates in use, authorities among them.
+    /// Certificates in use, including CAs.
     #[serde(default)]
     pub certificates: Vec<CertificateStatus>,
     /// Session tickets.
     #[serde(default)]
     pub tickets: TicketStatus,
-    /// Rules and routes without a backend that can be used.
+    /// Rules and routes without an available backend.
     #[serde(default)]
     pub unserved: Vec<Unserved>,
 }
 
-/// A rule or a route whose clients are refused.
+/// A rule or route without an available backend.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Unserved {
-    /// Its name; of a route `rule/route`.
+    /// `rule` or `rule/route`.
     pub rule: String,
-    /// What is the matter with its backends.
+    /// The states of its backends and the effect on clients.
     pub why: String,
 }
 
-/// A certificate in use, or something else of TLS that expires.
+/// A certificate, CA, revocation list or OCSP response in use.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct CertificateStatus {
     /// `certificate`, `authority`, `revocation_list` or `ocsp_response`.
@@ -66,15 +66,15 @@ pub struct CertificateStatus {
     pub kind: String,
     /// The file that it was read from.
     pub file: String,
-    /// Its first name; of a revocation list the issuer's.
+    /// The first subject name, or the issuer of a revocation list.
     pub name: String,
-    /// The serial number of the certificate, hex; of a revocation list empty.
+    /// The serial number in hexadecimal; empty for a revocation list.
     pub serial: String,
     /// When it expires, RFC 3339 UTC.
     pub expires: String,
-    /// The same, seconds since 1970.
+    /// The expiry time in Unix seconds.
     pub expires_s: f64,
-    /// A warning about its dates, from two weeks before it expires.
+    /// A warning about its validity period, starting two weeks before expiry.
     pub trouble: Option<String>,
 }
 
@@ -83,7 +83,7 @@ pub struct CertificateStatus {
 pub struct TicketStatus {
     /// Number of known secrets.
     pub secrets: usize,
-    /// Seconds since the secret in use began to seal tickets here; `None`: none does.
+    /// Seconds for which the current secret has been encrypting tickets; `None` if there is none.
     pub sealing_s: Option<f64>,
     /// Whether other nodes have the secrets, so that sessions resume there.
     pub shared: bool,
@@ -96,39 +96,39 @@ pub struct ConfigStatus {
     pub ok: bool,
     /// Digest of the running configuration.
     pub digest: String,
-    /// Since when it runs, RFC 3339 UTC.
+    /// When it was loaded, RFC 3339 UTC.
     pub loaded_at: String,
-    /// When the file was read last, whatever came of it, RFC 3339 UTC.
+    /// When the file was last read, successfully or not, RFC 3339 UTC.
     #[serde(default)]
     pub read_at: String,
-    /// All faults of the last file, if it is not valid.
+    /// All errors in the last file, if it is invalid.
     pub error: Option<String>,
-    /// Reloads since start, refused ones included.
+    /// Reloads since startup, including rejected ones.
     #[serde(default)]
     pub reloads: u64,
-    /// When the running configuration was kept, if the file was refused at start and the last good
-    /// one runs instead, RFC 3339 UTC.
+    /// Set if the file was rejected at startup and the last good configuration runs instead: the
+    /// time at which that configuration was saved, RFC 3339 UTC.
     #[serde(default)]
     pub last_good: Option<String>,
-    /// Why what runs is not saved as the last good configuration, while that is so.
+    /// Why the running configuration could not be saved as the last good one.
     #[serde(default)]
     pub not_kept: Option<String>,
     /// Rules that the last reload added, changed and removed.
     #[serde(default)]
     pub changed_rules: Vec<RuleChange>,
-    /// Other keys that it changed.
+    /// Top-level keys that the last reload changed.
     #[serde(default)]
     pub changed_keys: Vec<String>,
-    /// Whether the last reload found nothing changed; those above are of the one before then.
+    /// Whether the last reload found no changes. The lists above then describe an earlier reload.
     #[serde(default)]
     pub unchanged: bool,
-    /// Whether the node had seen that change by itself, and nobody has asked for a reload since.
+    /// Whether the file watcher applied those changes and no reload has been requested since.
     #[serde(default)]
     pub noticed: bool,
-    /// What the last reloads came to, the newest last.
+    /// The results of recent reloads, oldest first.
     #[serde(default)]
     pub results: Vec<ReloadResult>,
-    /// Keys of the file that differ from what runs, because only a restart applies them.
+    /// Changed keys that take effect only after a restart.
     #[serde(default)]
     pub waits_for_restart: Vec<String>,
     /// Names of the active peers that run a different configuration; omitted if there are none.
@@ -136,26 +136,26 @@ pub struct ConfigStatus {
     pub differs_from: Vec<String>,
 }
 
-/// What one reload came to. The fields are those of [`ConfigStatus`], as they were after it.
+/// The result of one reload: the fields of [`ConfigStatus`] as they were after it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ReloadResult {
-    /// Its number: `reloads`, once it was over.
+    /// The value of `reloads` after this reload.
     pub reload: u64,
-    /// Why it was refused, if it was.
+    /// The errors, if the file was rejected.
     pub error: Option<String>,
-    /// Rules that it changed, or the last one before that changed something.
+    /// Rules changed by this reload, or by the last one that changed anything.
     pub changed_rules: Vec<RuleChange>,
-    /// Other keys.
+    /// Changed top-level keys.
     pub changed_keys: Vec<String>,
-    /// Whether it found nothing changed.
+    /// Whether it found no changes.
     pub unchanged: bool,
-    /// Whether the node had seen that change by itself, and nobody had asked for a reload since.
+    /// Whether the file watcher applied those changes and no reload had been requested since.
     pub noticed: bool,
 }
 
 impl ConfigStatus {
-    /// The status for who asked for the reload with this number: others may have followed it.
+    /// The status as of the reload with this number, even if later reloads have finished.
     #[must_use]
     pub fn after(self, reload: u64) -> ConfigStatus {
         let Some(result) = self.results.iter().find(|result| result.reload == reload) else {
@@ -168,7 +168,7 @@ impl ConfigStatus {
     }
 }
 
-/// What a reload did to a rule.
+/// The effect of a reload on one rule.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RuleChange {
     /// Its name.
@@ -199,14 +199,14 @@ pub struct GossipStatus {
     pub address: String,
     /// Whether datagrams are authenticated.
     pub authenticated: bool,
-    /// What to do when they are not.
+    /// A description of gossip security, with a hint if it is incomplete.
     pub advice: String,
     /// Alive members, this node included.
     pub alive: usize,
-    /// Members that have failed, and are neither back nor forgotten.
+    /// Failed members that have not rejoined or expired.
     #[serde(default)]
     pub failed: usize,
-    /// Why the cluster does not admit this node, with the remedy, while that is so.
+    /// Why the cluster currently rejects this node, with a hint.
     #[serde(default)]
     pub fault: Option<String>,
     /// The likely cause, while this node receives nothing from its peers.
@@ -215,16 +215,16 @@ pub struct GossipStatus {
     /// The state directory; `None`: none is configured.
     #[serde(default)]
     pub state: Option<StateStatus>,
-    /// The names of this node's keys, the one that seals first; none in plaintext.
+    /// The numbers of this node's keys, primary first; empty with plaintext gossip.
     #[serde(default)]
     pub keys: Vec<u8>,
-    /// With keys: until when plaintext of nodes without keys is accepted as well, RFC 3339 UTC.
+    /// For a node with keys, the time until which it also accepts plaintext, RFC 3339 UTC.
     #[serde(default)]
     pub plaintext_until: Option<String>,
-    /// A warning with its remedy, while another process runs with this node's id.
+    /// A warning and hint while another process uses this node's ID.
     #[serde(default)]
     pub cloned: Option<String>,
-    /// Why the keys in the file are not used, while that is so.
+    /// Why the key file failed to load; `None` if it is in use.
     #[serde(default)]
     pub keys_fault: Option<String>,
 }

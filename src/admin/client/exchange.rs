@@ -1,4 +1,4 @@
-//! One request to a node and its response, on a connection of its own.
+//! Sends one request on a new connection.
 
 use std::future::poll_fn;
 use std::io;
@@ -27,7 +27,7 @@ trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
 impl Client {
-    /// The status and the text of the response.
+    /// Sends a request and returns the status and body of the response.
     pub(super) async fn send(
         &self,
         method: Method,
@@ -66,7 +66,7 @@ impl Client {
                 .map_err(|_| not_tidegate("its response is not UTF-8".to_owned()))?;
             Ok((status, text))
         };
-        // The connection makes progress only when polled; its errors show in the exchange.
+        // hyper's connection must be polled to make progress. Its errors surface in the exchange.
         let mut connection = std::pin::pin!(connection);
         let mut ended = false;
         let mut exchange = std::pin::pin!(exchange);
@@ -111,7 +111,7 @@ impl Client {
     }
 
     async fn connect(&self) -> Result<Box<dyn Stream>, ClientError> {
-        let stream = self.connect_plainly().await?;
+        let stream = self.connect_tcp().await?;
         if !self.target.tls {
             return Ok(Box::new(stream));
         }
@@ -121,19 +121,19 @@ impl Client {
         match secured {
             Ok(stream) => Ok(Box::new(stream)),
             Err(HandshakeFault::Protocol(_)) => Err(ClientError::NoTls(self.target.clone())),
-            Err(fault) => Err(ClientError::Tls(self.target.clone(), fault.to_string())),
+            Err(error) => Err(ClientError::Tls(self.target.clone(), error.to_string())),
         }
     }
 
-    async fn connect_plainly(&self) -> Result<TcpStream, ClientError> {
-        let mut refused = None;
+    async fn connect_tcp(&self) -> Result<TcpStream, ClientError> {
+        let mut last_error = None;
         for address in self.addresses().await? {
             match TcpStream::connect(address).await {
                 Ok(stream) => return Ok(stream),
-                Err(error) => refused = Some(error),
+                Err(error) => last_error = Some(error),
             }
         }
-        Err(match refused {
+        Err(match last_error {
             Some(error) if error.kind() != io::ErrorKind::ConnectionRefused => {
                 ClientError::Unreachable(self.target.clone(), error)
             }
@@ -150,10 +150,11 @@ impl Client {
                 vec![IpAddr::from(Ipv4Addr::LOCALHOST), IpAddr::from(Ipv6Addr::LOCALHOST)]
             }
             Host::Name(_) => {
-                let fault = |what: String| ClientError::NoAddress(self.target.clone(), what);
-                let resolver = Resolver::from_system().map_err(|error| fault(error.to_string()))?;
+                let to_error = |what: String| ClientError::NoAddress(self.target.clone(), what);
+                let resolver =
+                    Resolver::from_system().map_err(|error| to_error(error.to_string()))?;
                 let resolved = resolver.resolve(host).await;
-                resolved.map_err(|error| fault(error.to_string()))?.addresses
+                resolved.map_err(|error| to_error(error.to_string()))?.addresses
             }
         };
         Ok(found.into_iter().map(|ip| SocketAddr::new(ip, *port)).collect())

@@ -1,4 +1,4 @@
-//! Where a node's admin listener is, as people write it.
+//! The URL of a node's admin listener.
 
 use std::fmt;
 use std::net::Ipv6Addr;
@@ -9,18 +9,17 @@ use crate::base::redact::redact;
 
 /// The default URL of a node's admin listener.
 pub const DEFAULT_URL: &str = "http://127.0.0.1:9900";
-/// The port of an URL that names none.
+/// The port that is used if the URL has none.
 const DEFAULT_PORT: &str = "9900";
 
-/// An admin listener, as `--admin` names it: `http://host:port` or `https://…`; the port may be left
-/// out.
+/// The value of `--admin`: an `http://` or `https://` URL with an optional port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
     pub(super) at: Endpoint,
     pub(super) tls: bool,
 }
 
-/// A text that is not a [`Target`].
+/// An invalid [`Target`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is not a valid admin URL; use `http://host:port`, for example {DEFAULT_URL}")]
 pub struct TargetError(String);
@@ -29,13 +28,13 @@ impl FromStr for Target {
     type Err = TargetError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        // Out of a file it comes with the end of its line.
+        // A value read from a file may end with a newline.
         let text = text.trim();
-        let fault = || TargetError(redact(text).into_owned());
+        let to_error = || TargetError(redact(text).into_owned());
         let (tls, rest) = match text.split_once("://") {
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => (false, rest),
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("https") => (true, rest),
-            Some(_) => return Err(fault()),
+            Some(_) => return Err(to_error()),
             None => (false, text),
         };
         let authority = rest.strip_suffix('/').unwrap_or(rest);
@@ -45,13 +44,13 @@ impl FromStr for Target {
             .parse()
             .or_else(|_| format!("{authority}:{DEFAULT_PORT}").parse())
             .map(|at| Target { at, tls })
-            .map_err(|_| fault())
+            .map_err(|_| to_error())
     }
 }
 
 impl Target {
-    /// The same without TLS.
-    pub(super) fn plainly(&self) -> Target {
+    /// The same address with the `http` scheme.
+    pub(super) fn without_tls(&self) -> Target {
         Target { tls: false, ..self.clone() }
     }
 }
@@ -67,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_target_is_written_as_an_url_or_short() {
+    fn parses_urls_and_bare_addresses() {
         for (text, want) in [
             ("http://127.0.0.1:9900", "http://127.0.0.1:9900"),
             ("HTTP://node1:1/", "http://node1:1"),

@@ -1,7 +1,7 @@
 // Backends, grouped by the pool (rule or route) that uses them.
 
 import * as actions from "./actions.js";
-import { h, keep, set, table, text, worstFirst } from "./dom.js";
+import { h, reconcile, set, table, text, worstFirst } from "./dom.js";
 import { statusColumn } from "./statuses.js";
 import { active, errorsCell } from "./traffic.js";
 import { ago, ms, natural, perSecond, shortList } from "./format.js";
@@ -42,7 +42,7 @@ export const backendColumns = [
   { name: "Actions", acts: true, title: "Actions apply to all nodes and ask for confirmation", cell: (td, b) => {
     actions.button(td, "drain", b.address, "Stop new connections and let open ones finish", () => actions.drain(b)).hidden ||= b.state === "drain";
     actions.button(td, "undrain", b.address, "Return the backend to service", () => actions.undrain(b)).hidden ||= b.state !== "drain";
-    actions.button(td, "weight", b.address, "Change the weight", () => actions.weigh(b));
+    actions.button(td, "weight", b.address, "Change the weight", () => actions.setWeight(b));
   } },
 ];
 
@@ -83,13 +83,13 @@ function createGroup(pool, manualPage) {
 
 /** Draws one collapsible group per pool. A group opens automatically if it reports a backend, or if `expanded` is set. */
 export function drawBackends(parent, backends, expanded, manualPage) {
-  keep(parent, pools(backends), (pool) => pool.name, (pool) => createGroup(pool, manualPage), (group, pool) => {
+  reconcile(parent, pools(backends), (pool) => pool.name, (pool) => createGroup(pool, manualPage), (group, pool) => {
     const [name, dots, rate, count] = group.firstElementChild.children;
     const [up, total] = [pool.backends.filter((b) => b.state === "up").length, pool.backends.length];
     set(name, pool.name);
     set(rate, perSecond(pool.backends.reduce((sum, b) => sum + (b.rate ?? 0), 0)));
     set(count, `${up} of ${total} up`, undefined, up === 0 ? "bad" : up < total ? "warn" : "quiet");
-    keep(dots, pool.backends.slice(0, MAX_DOTS), (b) => b.address, () => h("i"), (dot, b) => {
+    reconcile(dots, pool.backends.slice(0, MAX_DOTS), (b) => b.address, () => h("i"), (dot, b) => {
       if (dot.className !== b.state) dot.className = b.state;
     });
     if (!group.touched) group.open = pool.reports || expanded;

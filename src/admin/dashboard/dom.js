@@ -1,6 +1,6 @@
-// Elements from values. Whatever comes from users, clients or backends is set as text, never as markup.
+// DOM helpers. Untrusted values are always set as text, never as markup.
 
-/** An element: `h("td", { class: "number" }, "12")`. Functions among the properties are listeners. */
+/** Creates an element: `h("td", { class: "number" }, "12")`. Properties that are functions become event listeners. */
 export function h(tag, properties = {}, ...children) {
   const element = document.createElement(tag);
   for (const [name, value] of Object.entries(properties)) {
@@ -13,36 +13,36 @@ export function h(tag, properties = {}, ...children) {
   return element;
 }
 
-/** Characters that are not seen, or turn the direction of what follows: those of `base::text::steers` beyond the control characters. */
-const STEERS = /[\u{ad}\u{61c}\u{180e}\u{200b}-\u{200f}\u{2028}-\u{202e}\u{2060}-\u{206f}\u{feff}\u{fff9}-\u{fffb}\u{e0000}-\u{e007f}]/gu;
+/** Invisible and bidirectional formatting characters: those of `base::text::steers` except the control characters. */
+const INVISIBLE = /[\u{ad}\u{61c}\u{180e}\u{200b}-\u{200f}\u{2028}-\u{202e}\u{2060}-\u{206f}\u{feff}\u{fff9}-\u{fffb}\u{e0000}-\u{e007f}]/gu;
 
-/** Shows them by their numbers: a name could rewrite the sentence around it, or look like another one. */
-const plain = (text) => String(text ?? "").replace(STEERS, (sign) => `\\u${sign.codePointAt(0).toString(16).padStart(4, "0")}`);
+/** Escapes those characters, so that a name cannot reorder the surrounding text or imitate another name. */
+const escapeInvisible = (text) => String(text ?? "").replace(INVISIBLE, (character) => `\\u${character.codePointAt(0).toString(16).padStart(4, "0")}`);
 
-/** Words that are read from right to left: figures beside them would change places with them. */
+/** Right-to-left words are isolated in `<bdi>`, because they would otherwise swap places with adjacent numbers. */
 const LETTERS = "[\\u{590}-\\u{8ff}\\u{fb1d}-\\u{fdff}\\u{fe70}-\\u{fefc}\\u{10800}-\\u{10fff}\\u{1e800}-\\u{1efff}]+";
 const RIGHT_TO_LEFT = new RegExp(`(${LETTERS}(?: ${LETTERS})*)`, "u");
 const write = (element, string) =>
-  element.replaceChildren(...string.split(RIGHT_TO_LEFT).map((part, at) => (at % 2 ? h("bdi", {}, part) : part)).filter(Boolean));
+  element.replaceChildren(...string.split(RIGHT_TO_LEFT).map((part, index) => (index % 2 ? h("bdi", {}, part) : part)).filter(Boolean));
 
 /**
- * Sets a text, a title and a class only where they differ: what has not changed is not laid out anew. Where nothing special is to be
- * said, the title is what the element is about (`about`).
+ * Sets the text, title and class, but only if they changed, to avoid needless layout. An empty title falls back to
+ * `element.defaultTitle`.
  */
 export function set(element, text, title, className) {
-  const string = plain(text);
+  const string = escapeInvisible(text);
   if (element.textContent !== string) write(element, string);
-  const told = plain(title) || (element.about ?? "");
-  if (title !== undefined && element.title !== told) element.title = told;
+  const tooltip = escapeInvisible(title) || (element.defaultTitle ?? "");
+  if (title !== undefined && element.title !== tooltip) element.title = tooltip;
   if (className !== undefined && element.className !== className) element.className = className;
 }
 
 /**
- * Keeps the children of `parent` equal to `items`, in their order. An element lives as long as its key does, so that focus,
- * open details and selections stay; `make(item)` makes one, and `update(element, item)` fills it in.
+ * Updates the children of `parent` to match `items`. Elements are reused by key, which preserves focus, open details
+ * and selections. `make(item)` creates an element, and `update(element, item)` fills it in.
  */
-export function keep(parent, items, key, make, update) {
-  const old = (parent.kept ??= new Map());
+export function reconcile(parent, items, key, make, update) {
+  const old = (parent.childrenByKey ??= new Map());
   const now = new Map();
   let next = parent.firstElementChild;
   for (const item of items) {
@@ -55,25 +55,25 @@ export function keep(parent, items, key, make, update) {
     update(element, item);
   }
   for (const [name, element] of old) if (!now.has(name)) element.remove();
-  parent.kept = now;
+  parent.childrenByKey = now;
 }
 
-/** So many signs stand in one line of a cell. */
-const LONG = 36;
-/** More rows nobody reads, and they cost the browser much. */
-const MOST_ROWS = 400;
+/** Cells with more characters than this are marked as long. */
+const LONG_CELL = 36;
+/** Limits the rendering cost of large tables. */
+const MAX_ROWS = 400;
 
-/** The page of the manual that a section names. */
+/** The manual page that a section's help link points to. */
 export const manual = (section) => section.querySelector(".help").getAttribute("href");
 
 /**
- * A table in `section` with `columns`: `{ name, title, number, wide, acts, cell(td, row) }`; a wide one takes what room is left, and one
- * that `acts` is gone where nothing can be changed. The title explains the column and each figure in it; the name leads to `page`.
- * Returns what shows rows in it, the first `most` of them.
+ * Appends a table to `section` and returns a function that renders up to `maxRows` rows. `columns` are `{ name, title,
+ * number, wide, acts, cell(td, row) }`. A `wide` column takes the remaining width, and an `acts` column is hidden on a
+ * read-only page. `title` is the tooltip of the column and its cells, and the heading links to `page`.
  */
-export function table(section, caption, columns, key, page = manual(section), most = MOST_ROWS) {
+export function table(section, caption, columns, key, page = manual(section), maxRows = MAX_ROWS) {
   const kind = (column) => (column.number ? "number" : column.wide ? "wide" : column.acts ? "acts" : null);
-  // For who points at them: with the keyboard, the section's own link is enough.
+  // Heading links are not in the tab order, because keyboard users have the section's help link.
   const name = (column) => h("a", { href: page, tabindex: "-1" }, column.name);
   const head = columns.map((column) => h("th", { scope: "col", title: column.title, class: kind(column) }, name(column)));
   const body = h("tbody");
@@ -81,21 +81,21 @@ export function table(section, caption, columns, key, page = manual(section), mo
   const region = h("div", { class: "scroll", tabindex: "0", role: "region", "aria-label": caption }, shown);
   const rest = h("p", { class: "quiet", hidden: true });
   section.append(region, rest);
-  const cell = (column) => Object.assign(h("td", { class: kind(column), title: column.title, "data-name": column.name }), { about: column.title });
+  const cell = (column) => Object.assign(h("td", { class: kind(column), title: column.title, "data-name": column.name }), { defaultTitle: column.title });
   const make = () => h("tr", {}, ...columns.map(cell));
   return (rows, level = () => "") => {
     region.hidden = rows.length === 0;
-    rest.hidden = rows.length <= most;
-    if (!rest.hidden) set(rest, `${rows.length - most} more rows; use the filter to find them`, `${rows.length} rows in total`);
-    keep(body, rows.slice(0, most), key, make, (tr, row) => {
-      const own = level(row);
-      if (tr.dataset.level !== own) tr.dataset.level = own;
-      columns.forEach((column, at) => {
-        const td = tr.children[at];
+    rest.hidden = rows.length <= maxRows;
+    if (!rest.hidden) set(rest, `${rows.length - maxRows} more rows; use the filter to find them`, `${rows.length} rows in total`);
+    reconcile(body, rows.slice(0, maxRows), key, make, (tr, row) => {
+      const rowLevel = level(row);
+      if (tr.dataset.level !== rowLevel) tr.dataset.level = rowLevel;
+      columns.forEach((column, index) => {
+        const td = tr.children[index];
         column.cell(td, row);
-        // Where there is little room, what says nothing is left out.
+        // The stylesheet hides empty values on narrow screens.
         td.toggleAttribute("data-none", td.textContent === "–" || td.textContent === "0");
-        td.toggleAttribute("data-long", td.textContent.length > LONG);
+        td.toggleAttribute("data-long", td.textContent.length > LONG_CELL);
       });
     });
   };
@@ -107,5 +107,5 @@ export function worstFirst(rows, level) {
   return rows.toSorted((a, b) => rank(a) - rank(b));
 }
 
-/** A cell with a text of the row. */
+/** A cell renderer for the text that `read` extracts from a row. */
 export const text = (read, title) => (td, row) => set(td, read(row), title ? title(row) : undefined);

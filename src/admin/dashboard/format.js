@@ -2,7 +2,7 @@
 
 const UNITS = ["", "k", "M", "G", "T"];
 
-/** 1234567 → "1.23M": three digits, whatever the size. */
+/** Formats a number with three significant digits: 1234567 → "1.23M". */
 export function number(value) {
   if (value === null || value === undefined) return "–";
   let unit = 0;
@@ -22,7 +22,7 @@ export function percent(share) {
   return share < 1 && share >= 0.995 ? ">99%" : `${Math.round(100 * share)}%`;
 }
 
-/** Bytes a second as bits, as links are measured: 1.2 Mbit/s. */
+/** Formats bytes per second as a bit rate: 1.2 Mbit/s. */
 export function bits(bytes) {
   const [, digits, unit] = /^(.*?)([a-zA-Z]?)$/.exec(number(bytes * 8));
   return `${digits} ${unit}bit/s`;
@@ -48,16 +48,16 @@ export function span(seconds) {
   return parts.join("");
 }
 
-let ahead = 0;
+let clockOffset = 0;
 
-/** Takes over the node's clock, in seconds since 1970: the browser's may be another. */
-export const setClock = (now) => (ahead = now - Date.now() / 1000);
+/** Records the node's clock, in Unix seconds, because the browser's clock may differ. */
+export const setClock = (now) => (clockOffset = now - Date.now() / 1000);
 
-/** How long ago a moment by the node's clock was. */
-export const ago = (moment) => span(moment && Date.now() / 1000 + ahead - moment);
+/** The time elapsed since a timestamp from the node. */
+export const ago = (moment) => span(moment && Date.now() / 1000 + clockOffset - moment);
 
-/** How long it is until such a moment. */
-export const until = (moment) => span(moment && moment - Date.now() / 1000 - ahead);
+/** The time remaining until a timestamp from the node. */
+export const until = (moment) => span(moment && moment - Date.now() / 1000 - clockOffset);
 
 /** `1 error`, `2 errors`. */
 export const plural = (count, what) => `${count} ${what}${count === 1 ? "" : "s"}`;
@@ -68,19 +68,19 @@ export const list = (words) => [words.slice(0, -1).join(", "), ...words.slice(-1
 /** As `list`, with at most three names: `a, b, c and 2 more`. */
 export const shortList = (words) => list(words.length > 3 ? [...words.slice(0, 3), `${words.length - 3} more`] : words);
 
-// Made once: to make one takes longer than all else that a row needs.
+// Creating a formatter is slower than rendering a row, so these are reused.
 const clock = new Intl.DateTimeFormat(undefined, { timeStyle: "medium", hourCycle: "h23" });
 const calendar = new Intl.DateTimeFormat(undefined, { dateStyle: "short", timeStyle: "medium", hourCycle: "h23" });
 
 /** `14:03:27` in the browser's time zone, from Unix milliseconds. */
 export const timeOfDay = (time) => new Date(time).toTimeString().slice(0, 8);
 
-/** The time of day, and the day when it is another. */
+/** The time of day, with the date unless it is today. */
 export function moment(text) {
   const time = new Date(text);
   if (Number.isNaN(time.getTime())) return text;
   return (time.toDateString() === new Date().toDateString() ? clock : calendar).format(time);
 }
 
-/** As people count: `lb-2` stands before `lb-10`. */
+/** Natural sort order: `lb-2` sorts before `lb-10`. */
 export const natural = new Intl.Collator("en", { numeric: true }).compare;

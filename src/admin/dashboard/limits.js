@@ -1,7 +1,7 @@
 // Rate limits and the clients that they reject.
 
 import * as actions from "./actions.js";
-import { h, keep, set, text } from "./dom.js";
+import { h, reconcile, set, text } from "./dom.js";
 import { number, perSecond } from "./format.js";
 
 export const limitLevel = (limit) => (limit.refused > 0 ? "warn" : "");
@@ -20,7 +20,7 @@ function topClientRate({ clients }) {
 
 function clientsCell(td, limit) {
   const list = td.querySelector("ul") ?? td.appendChild(h("ul", { class: "clients" }));
-  keep(list, limit.clients, (c) => c.client, () => h("li", {}, h("span")), (li, c) => {
+  reconcile(list, limit.clients, (c) => c.client, () => h("li", {}, h("span")), (li, c) => {
     const nodes = Object.entries(c.nodes).map(([node, rate]) => `${number(rate)} on ${node}`);
     set(li.firstElementChild, `${c.client} ${number(c.refused_5m)}×`, nodes.join(", "));
     if (c.by === "address") actions.button(li, "ban", c.client, "Reject this client on all nodes", () => actions.ban(c.client));

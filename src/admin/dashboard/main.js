@@ -1,7 +1,7 @@
 // Entry point: subscribes to the node's overview stream, keeps the latest state and draws it.
 
-import { h, keep, set } from "./dom.js";
-import { about, allowed, ban, reload } from "./actions.js";
+import { h, reconcile, set } from "./dom.js";
+import { setState, allowed, ban, reload } from "./actions.js";
 import { drawDetail, selection } from "./detail.js";
 import { extend } from "./history.js";
 import { draw, drawNavigation } from "./sections.js";
@@ -9,34 +9,34 @@ import { listen } from "./stream.js";
 import { ago, setClock, shortList, span } from "./format.js";
 
 /** The node sends an update every second. After this many seconds without one, the data is stale. */
-const SILENT_S = 5;
+const STALE_AFTER_S = 5;
 const MAX_EVENTS = 200;
 
 const byId = (id) => document.getElementById(id);
 const state = {};
-let [heard, words, pending] = [0, [], false];
+let [lastUpdate, words, pending] = [0, [], false];
 
 /** Applies an update, which has complete lists or the changed fields of rows by index. */
-function take(news) {
-  for (const [name, part] of Object.entries(news)) {
+function applyUpdate(update) {
+  for (const [name, part] of Object.entries(update)) {
     const old = state[name];
     if (!Array.isArray(old) || Array.isArray(part)) state[name] = part;
-    else for (const [at, fields] of Object.entries(part)) old[at] = { ...old[at], ...fields };
+    else for (const [index, fields] of Object.entries(part)) old[index] = { ...old[index], ...fields };
   }
-  if (news.now) setClock(news.now);
-  if (state.history) extend(state.history, state.rules, news.history !== undefined);
-  heard = performance.now();
-  soon();
+  if (update.now) setClock(update.now);
+  if (state.history) extend(state.history, state.rules, update.history !== undefined);
+  lastUpdate = performance.now();
+  scheduleRender();
 }
 
 /** Keeps the latest event first. The node sends an event again when another node reports it. */
-function tell(event) {
+function addEvent(event) {
   state.events = [event, ...(state.events ?? []).filter((old) => old.id !== event.id)].slice(0, MAX_EVENTS);
-  soon();
+  scheduleRender();
 }
 
 /** Batches updates into the next frame. A hidden page gets no frames, so it draws nothing. */
-function soon() {
+function scheduleRender() {
   if (pending) return;
   pending = true;
   requestAnimationFrame(() => {
@@ -47,14 +47,14 @@ function soon() {
 
 function render() {
   if (!state.verdict) return;
-  about(state);
+  setState(state);
   const { level, text, problems } = state.verdict;
   const verdict = byId("verdict");
   if (verdict.dataset.level !== level) verdict.dataset.level = level;
   set(verdict.querySelector("h2"), text);
   // Screen readers announce this text, so it omits numbers that change constantly.
   set(byId("told"), level === "good" ? "Healthy" : text.replace(/an error rate of \d+%/, "a high error rate"));
-  keep(verdict.querySelector("ul"), problems ?? [], (problem) => problem.text, () => h("li", {}, h("a"), h("small"), h("a", { class: "help" })),
+  reconcile(verdict.querySelector("ul"), problems ?? [], (problem) => problem.text, () => h("li", {}, h("a"), h("small"), h("a", { class: "help" })),
     (li, problem) => {
       const [what, since, help] = li.children;
       if (li.dataset.level !== problem.level) li.dataset.level = problem.level;
@@ -75,7 +75,7 @@ function render() {
   set(byId("coverage"), gaps, "Nodes that do not report all metrics");
   const selected = selection();
   document.querySelector("main").classList.toggle("detail-open", selected !== null);
-  drawDetail(state, selected, soon);
+  drawDetail(state, selected, scheduleRender);
   if (!selected) draw(state, words);
   drawNavigation(state);
 }
@@ -104,17 +104,17 @@ function navigate({ oldURL }) {
 addEventListener("hashchange", navigate);
 
 /** Shows why the node rejected the stream. */
-async function refused() {
-  const answer = await fetch("api/v1/overview").catch(() => null);
-  if (answer?.status === 401) location.reload();
-  if (answer?.status === 403) set(byId("verdict").querySelector("h2"), (await answer.json()).error);
+async function showRejection() {
+  const response = await fetch("api/v1/overview").catch(() => null);
+  if (response?.status === 401) location.reload();
+  if (response?.status === 403) set(byId("verdict").querySelector("h2"), (await response.json()).error);
 }
 
 setInterval(() => {
-  const silent = heard === 0 ? null : (performance.now() - heard) / 1000;
-  const old = silent === null || silent > SILENT_S;
+  const silent = lastUpdate === 0 ? null : (performance.now() - lastUpdate) / 1000;
+  const old = silent === null || silent > STALE_AFTER_S;
   document.documentElement.classList.toggle("old", old);
-  if (old && heard) {
+  if (old && lastUpdate) {
     // The last summary may no longer be true.
     byId("verdict").dataset.level = "bad";
     set(byId("told"), `No updates from ${state.node}`);
@@ -127,7 +127,7 @@ byId("filter").addEventListener("input", (event) => {
   words = event.target.value.toLowerCase().split(/\s+/).filter(Boolean);
   // The filter applies to the overview.
   if (selection()) location.hash = "";
-  soon();
+  scheduleRender();
 });
 
 const themes = ["", "light", "dark"];
@@ -136,14 +136,14 @@ function theme(next) {
   localStorage.setItem("theme", next);
 }
 theme(localStorage.getItem("theme") ?? "");
-const turn = () => theme(themes[(themes.indexOf(document.documentElement.dataset.theme) + 1) % themes.length]);
-byId("theme").addEventListener("click", turn);
+const nextTheme = () => theme(themes[(themes.indexOf(document.documentElement.dataset.theme) + 1) % themes.length]);
+byId("theme").addEventListener("click", nextTheme);
 byId("reload").addEventListener("click", reload);
 byId("ban").addEventListener("click", () => ban());
 byId("expand").addEventListener("click", ({ target }) => {
   target.ariaPressed = String(target.ariaPressed !== "true");
   for (const group of document.querySelectorAll("#backends details")) group.touched = false;
-  soon();
+  scheduleRender();
 });
 
 document.addEventListener("keydown", (event) => {
@@ -152,10 +152,10 @@ document.addEventListener("keydown", (event) => {
   if (selection() && (jump || event.key === "Escape")) location.hash = jump ?? "rules";
   else if (jump) byId(jump).scrollIntoView({ behavior: "smooth" });
   else if (event.key === "/") byId("filter").focus();
-  else if (event.key === "t") turn();
+  else if (event.key === "t") nextTheme();
   else if (event.key === "R") reload();
   else return;
   event.preventDefault();
 });
 
-listen((kind, data) => (kind === "happened" ? tell : take)(JSON.parse(data)), refused);
+listen((kind, data) => (kind === "happened" ? addEvent : applyUpdate)(JSON.parse(data)), showRejection);

@@ -2,7 +2,7 @@
 
 import * as actions from "./actions.js";
 import { backendLevel, drawBackends } from "./backends.js";
-import { h, keep, manual, set, table, text, worstFirst } from "./dom.js";
+import { h, reconcile, manual, set, table, text, worstFirst } from "./dom.js";
 import { eventColumns, mergeBackendEvents } from "./events.js";
 import { seriesOf } from "./history.js";
 import { limitColumns, limitKey, limitLevel, limitRows } from "./limits.js";
@@ -62,13 +62,13 @@ const certificatesTable = table(section("certificates"), "TLS files, earliest ex
   { name: "Problem", wide: true, title: "A warning about the file, if there is one", cell: text((c) => c.trouble ?? "") },
 ], (c) => `${c.file}\n${c.serial}\n${c.name}`);
 
-/** The first `most` rows by `order`. Adds a button below the list `id` that shows the rest. */
-function firstOf(id, rows, most, all, order) {
+/** The first `maxRows` rows by `order`. Adds a button below the list `id` that shows the rest. */
+function firstOf(id, rows, maxRows, all, order) {
   const more = section(id).querySelector(".more") ?? section(id).appendChild(
     h("button", { type: "button", class: "more", title: "Rows with problems come first, followed by the busiest", click: () => (more.all = !more.all) }));
-  more.hidden = all || rows.length <= most;
+  more.hidden = all || rows.length <= maxRows;
   set(more, more.all ? "Show fewer" : `Show all ${rows.length} ${id}`);
-  return more.hidden || more.all ? rows : [...rows].sort(order).slice(0, most);
+  return more.hidden || more.all ? rows : [...rows].sort(order).slice(0, maxRows);
 }
 
 /** The rules that come first, each with its routes. */
@@ -99,7 +99,7 @@ export function drawNavigation(state) {
     return { id, name, total: count(all), problems: count(all.filter((row) => level(row) !== "")) };
   });
   const visible = links.filter(({ id, total }) => !section(id).hidden && (total > 0 || (id === "bans" && actions.allowed())));
-  keep(document.querySelector("nav"), visible, (link) => link.id, (link) => h("a", { href: `#${link.id}` }), (a, { name, total, problems }) => {
+  reconcile(document.querySelector("nav"), visible, (link) => link.id, (link) => h("a", { href: `#${link.id}` }), (a, { name, total, problems }) => {
     set(a, `${name} ${total}${problems > 0 ? ` ⚠${problems}` : ""}`, `${total} in total, ${problems} with problems`, problems > 0 ? "warn" : "quiet");
   });
 }

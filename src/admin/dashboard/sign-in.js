@@ -1,5 +1,4 @@
-// Shows the token once. The node answers with a cookie that scripts cannot read and that only reads, and with what lets this page
-// change things.
+// Exchanges the token for a session: an HttpOnly cookie that grants read access, and a change token for local storage.
 
 const form = document.querySelector("form");
 
@@ -7,16 +6,16 @@ form.addEventListener("submit", async (event) => {
   event.preventDefault();
   const token = new FormData(form).get("token").trim();
   const headers = { Authorization: `Bearer ${token}` };
-  const answer = await fetch("api/v1/session", { method: "POST", headers }).catch(() => null);
-  const said = await answer?.json().catch(() => null);
-  if (answer?.ok) {
-    localStorage.setItem("change", said.change ?? "");
+  const response = await fetch("api/v1/session", { method: "POST", headers }).catch(() => null);
+  const result = await response?.json().catch(() => null);
+  if (response?.ok) {
+    localStorage.setItem("change", result.change ?? "");
     return void location.reload();
   }
-  form.querySelector("output").textContent = said?.error ?? "The node is not responding.";
+  form.querySelector("output").textContent = result?.error ?? "The node is not responding.";
 });
 
-// Who comes by a link of another site is signed in, though the browser has not said so.
-fetch("api/v1/status", { method: "HEAD" }).then((answer) => answer.ok && location.reload(), () => {});
-// Another window has signed in, for all of this browser.
+// SameSite=Strict withholds the cookie when following a link from another site, so check for an existing session.
+fetch("api/v1/status", { method: "HEAD" }).then((response) => response.ok && location.reload(), () => {});
+// Reload when another window signs in, because the session is shared.
 addEventListener("storage", (event) => event.key === "change" && location.reload());

@@ -17,8 +17,8 @@ export const statusColumn = {
     const [largest] = present.toSorted((a, b) => statuses[b] - statuses[a]);
     set(label, largest ? `${percent(statuses[largest] / total)} ${largest}` : "–");
     bar.hidden = !largest;
-    if (td.title === (summary || td.about)) return;
-    td.title = summary || td.about;
+    if (td.title === (summary || td.defaultTitle)) return;
+    td.title = summary || td.defaultTitle;
     bar.setAttribute("aria-label", td.title);
     CLASSES.forEach((name, index) => {
       bar.children[index].hidden = !present.includes(name);

@@ -1,69 +1,72 @@
-// What the node says, for all windows of one browser by one stream: browsers open six connections to a host, and buttons need some.
+// Shares one overview stream among all windows of a browser. Browsers allow only six connections per host, and actions
+// need some of them.
 //
-// The window that began last listens and passes on what it hears; who hears that another has begun later stops. No window depends on
-// another: who hears nothing for a while begins by itself. (Locks and shared workers would need TLS, and a certificate that the browser knows.)
+// The window that connected last is the leader and broadcasts the messages. A leader disconnects when a newer one
+// appears, and a follower connects if it receives nothing for a while. Web Locks and shared workers would require a
+// trusted TLS certificate.
 
-/** A node sends something each second. After so long without, a window that listens to another begins by itself. */
-const OTHERS_SILENT_MS = 1500;
-/** And one that listens to the node begins anew, as connections can die unnoticed: first after so long, then less and less often. */
-const [NODE_SILENT_MS, NODE_SILENT_MOST_MS] = [3000, 60_000];
-const LOOK_MS = 400;
+/** The node sends a message every second. A follower connects itself after this long without one. */
+const FOLLOWER_TIMEOUT_MS = 1500;
+/** Connections can die silently, so the leader reconnects after this timeout, with exponential backoff. */
+const [INITIAL_TIMEOUT_MS, MAX_TIMEOUT_MS] = [3000, 60_000];
+const CHECK_INTERVAL_MS = 400;
 
-/** Nodes behind one proxy differ by their path. */
-const others = new BroadcastChannel(`overview ${new URL(".", location).pathname}`);
-/** `turn` is that of the window to which this one listens: later ones are greater. */
-let [stream, turn, heard, patience] = [null, "", -Infinity, NODE_SILENT_MS];
+/** The channel name includes the path, which distinguishes nodes behind one proxy. */
+const channel = new BroadcastChannel(`overview ${new URL(".", location).pathname}`);
+/** `turn` identifies the current leader. Later leaders have greater values. */
+let [stream, turn, lastMessage, timeout] = [null, "", -Infinity, INITIAL_TIMEOUT_MS];
 
 /**
- * Listens while the page is shown: `hear(kind, data)` gets the stream's messages, in their order and from its beginning, and `refused()` is
- * called when the node wants no stream of this browser.
+ * Subscribes while the page is visible. `onMessage(kind, data)` receives all messages in order from the start of a
+ * stream, and `onRejected()` is called if the node rejects the stream.
  */
-export function listen(hear, refused) {
+export function listen(onMessage, onRejected) {
   const stop = () => {
     stream?.close();
     stream = null;
   };
-  const begin = () => {
+  const connect = () => {
     stop();
-    // Behind a proxy the node does not see where the page comes from, which decides whether it can change things.
-    const own = new EventSource(`api/v1/overview/stream?since=24h&origin=${encodeURIComponent(location.origin)}`);
-    [stream, turn, heard] = [own, `${Date.now()} ${Math.random()}`, performance.now()];
-    const tell = ({ type, data }) => {
-      [heard, patience] = [performance.now(), NODE_SILENT_MS];
-      others.postMessage({ turn, type, data });
-      if (type !== "open") hear(type, data);
+    // The origin determines whether the page is read-only, and the node cannot see it behind a proxy.
+    const source = new EventSource(`api/v1/overview/stream?since=24h&origin=${encodeURIComponent(location.origin)}`);
+    [stream, turn, lastMessage] = [source, `${Date.now()} ${Math.random()}`, performance.now()];
+    const forward = ({ type, data }) => {
+      [lastMessage, timeout] = [performance.now(), INITIAL_TIMEOUT_MS];
+      channel.postMessage({ turn, type, data });
+      if (type !== "open") onMessage(type, data);
     };
-    for (const type of ["open", "message", "happened"]) own.addEventListener(type, tell);
-    own.onerror = () => {
-      // The browser tries again by itself, unless it was sent away: the session is over, or the node does not know its proxy.
-      if (own.readyState !== EventSource.CLOSED || own !== stream) return;
+    for (const type of ["open", "message", "happened"]) source.addEventListener(type, forward);
+    source.onerror = () => {
+      // The browser reconnects automatically, unless the node rejected it because the session expired or the proxy is
+      // not trusted.
+      if (source.readyState !== EventSource.CLOSED || source !== stream) return;
       stop();
-      refused();
+      onRejected();
     };
   };
-  others.onmessage = ({ data: said }) => {
+  channel.onmessage = ({ data: message }) => {
     if (document.hidden) return;
-    if (said.type === "open" && said.turn > turn) {
+    if (message.type === "open" && message.turn > turn) {
       stop();
-      turn = said.turn;
+      turn = message.turn;
     }
-    // Whose stream was not heard from its beginning says what has changed, but not of what.
-    if (stream || said.turn !== turn) return;
-    heard = said.type === "end" ? -Infinity : performance.now();
-    if (said.type === "message" || said.type === "happened") hear(said.type, said.data);
+    // Updates are deltas, so only follow a stream that this window has seen from its start.
+    if (stream || message.turn !== turn) return;
+    lastMessage = message.type === "end" ? -Infinity : performance.now();
+    if (message.type === "message" || message.type === "happened") onMessage(message.type, message.data);
   };
-  const look = () => {
+  const checkConnection = () => {
     if (document.hidden) {
-      if (stream) others.postMessage({ turn, type: "end" });
+      if (stream) channel.postMessage({ turn, type: "end" });
       stop();
-      // What comes until the page is shown again is missed.
-      [turn, heard] = ["", -Infinity];
-    } else if (performance.now() - heard > (stream ? patience : OTHERS_SILENT_MS)) {
-      if (stream) patience = Math.min(2 * patience, NODE_SILENT_MOST_MS);
-      begin();
+      // A hidden page misses updates, so it needs a new stream when it becomes visible.
+      [turn, lastMessage] = ["", -Infinity];
+    } else if (performance.now() - lastMessage > (stream ? timeout : FOLLOWER_TIMEOUT_MS)) {
+      if (stream) timeout = Math.min(2 * timeout, MAX_TIMEOUT_MS);
+      connect();
     }
   };
-  document.addEventListener("visibilitychange", look);
-  setInterval(look, LOOK_MS);
-  look();
+  document.addEventListener("visibilitychange", checkConnection);
+  setInterval(checkConnection, CHECK_INTERVAL_MS);
+  checkConnection();
 }

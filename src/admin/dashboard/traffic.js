@@ -1,6 +1,6 @@
 // Rules and routes: the totals above the table, and the table's columns.
 
-import { h, keep, set, text } from "./dom.js";
+import { h, reconcile, set, text } from "./dom.js";
 import { peak, sparkline } from "./plot.js";
 import { CLASSES, statusColumn } from "./statuses.js";
 import { bits, ms, number, perSecond } from "./format.js";
@@ -80,7 +80,7 @@ export function drawTotals(parent, rows, extra = []) {
       ({ label: name, value: perSecond(rate), title: `${name} responses per second`, swatch: `status-${name}` })),
     ...extra,
   ];
-  keep(parent, totals.filter(Boolean), (total) => total.label,
+  reconcile(parent, totals.filter(Boolean), (total) => total.label,
     ({ label, title, swatch }) => h("div", { title }, h("dt", {}, swatch && h("i", { class: `swatch ${swatch}` }), label), h("dd")),
     (item, { value }) => set(item.lastChild, value));
 }

@@ -1,4 +1,4 @@
-//! Traffic of the last minutes: what counters were at each step becomes rates and points of plots.
+//! Traffic history: samples the counters at fixed steps and derives rates and time series.
 
 pub mod backends;
 
@@ -9,28 +9,28 @@ use serde::{Deserialize, Serialize};
 use crate::proxy::LatencyCounts;
 use backends::BackendHistory;
 
-/// Length of a step, milliseconds. Steps begin at the same moment on all nodes, as far as their
-/// clocks agree, so that their points add up.
+/// The sampling interval in milliseconds. Steps are aligned to wall-clock time, so that the points
+/// of different nodes can be summed.
 pub const STEP_MS: u64 = 2000;
-/// Steps that are kept: five minutes.
-pub const KEPT: usize = 150;
-/// Steps that make up what is so `now`.
-const RECENT: usize = 3;
-/// Errors are a problem from this share of the requests on.
-pub const BAD_SHARE: f64 = 0.02;
+/// The number of steps in a time series: 5 minutes.
+pub const MAX_STEPS: usize = 150;
+/// The number of steps over which current rates are averaged.
+const RECENT_STEPS: usize = 3;
+/// The error rate at which a rule is reported as failing.
+pub const ERROR_RATE_THRESHOLD: f64 = 0.02;
 /// The names of the HTTP status classes, in the order of [`Totals::statuses`].
 pub const STATUS_CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
-/// Series that are kept; those of later rules and routes are left out.
-const MOST_SERIES: usize = 2000;
+/// Maximum number of series. Rules and routes beyond it have no history.
+const MAX_SERIES: usize = 2000;
 
-/// What a series is about.
+/// Identifies the rule, route or rate limit of a series.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Subject {
     /// The rule.
     pub rule: String,
-    /// `None`: the whole rule; empty: its own backends.
+    /// `None` for the whole rule; empty for the rule's own backends.
     pub route: Option<String>,
-    /// Of a rate limit, its place among those of the rule.
+    /// For a rate limit, its index among the limits of the rule.
     pub limit: Option<usize>,
 }
 
@@ -38,9 +38,9 @@ pub struct Subject {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Totals {
-    /// Requests, connections of a rule that reads none, or what a limit admitted.
+    /// HTTP requests, TCP connections, or admissions of a limit.
     pub count: u64,
-    /// Of them failed, or what a limit refused.
+    /// Failures, or rejections of a limit.
     #[serde(skip_serializing_if = "is_default")]
     pub errors: u64,
     /// Bytes from clients.
@@ -52,34 +52,35 @@ pub struct Totals {
     /// HTTP responses by status class, 1xx to 5xx.
     #[serde(skip_serializing_if = "is_default")]
     pub statuses: [u64; 5],
-    /// How long requests took.
+    /// Request latencies.
     #[serde(skip_serializing_if = "is_default")]
     pub times: LatencyCounts,
 }
 
-/// What a subject does now, of one node or of several.
+/// The current rates of a subject, on one node or summed over several.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Traffic {
-    /// As in [`Totals`], a second.
+    /// As in [`Totals`], per second.
     pub rate: f64,
-    /// As in [`Totals`], a second.
+    /// As in [`Totals`], per second.
     pub errors: f64,
-    /// Bytes a second.
+    /// Bytes per second.
     pub up: f64,
-    /// Bytes a second.
+    /// Bytes per second.
     pub down: f64,
     /// HTTP responses per second by status class, 1xx to 5xx. Older nodes do not send this field.
     #[serde(default, skip_serializing_if = "is_default")]
     pub statuses: [f64; 5],
-    /// How long the latest requests took.
+    /// Latencies of recent requests.
     pub times: LatencyCounts,
-    /// Since when errors are [`BAD_SHARE`] or more, seconds since 1970; `None`: they are less.
+    /// When the error rate reached [`ERROR_RATE_THRESHOLD`], in Unix seconds; `None` if it is
+    /// below.
     #[serde(default)]
     pub failing_since: Option<f64>,
 }
 
 impl Traffic {
-    /// Adds what another node, or another route, does.
+    /// Adds the traffic of another node or route.
     pub fn add(&mut self, other: &Traffic) {
         self.rate += other.rate;
         self.errors += other.errors;
@@ -87,25 +88,25 @@ impl Traffic {
         self.down += other.down;
         self.statuses = std::array::from_fn(|class| self.statuses[class] + other.statuses[class]);
         self.times.add(other.times.iter());
-        let both = [self.failing_since, other.failing_since];
-        self.failing_since = both.into_iter().flatten().reduce(f64::min);
+        let combine = [self.failing_since, other.failing_since];
+        self.failing_since = combine.into_iter().flatten().reduce(f64::min);
     }
 }
 
-/// Points of plots, the latest last. `None`: nothing was measured.
+/// Time series, oldest point first. `None` marks a step without a measurement.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Points {
-    /// The step of the last point, counted since 1970.
+    /// The step of the last point, counted from the Unix epoch.
     pub step: u64,
-    /// As in [`Totals`], a second.
+    /// As in [`Totals`], per second.
     pub rate: VecDeque<Option<f32>>,
-    /// As in [`Totals`], a second.
+    /// As in [`Totals`], per second.
     pub errors: VecDeque<Option<f32>>,
-    /// Half of the latest requests took no longer, milliseconds. Of several nodes that of the slowest:
-    /// quantiles do not add up, and that of all is never above it. Empty where no time is measured.
+    /// Median latency in milliseconds; empty for TCP rules. Percentiles cannot be summed, so merged
+    /// series use the slowest node, which is an upper bound.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
     pub p50: VecDeque<Option<f32>>,
-    /// 99 of 100 took no longer, likewise.
+    /// p99 latency in milliseconds, merged like `p50`.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
     pub p99: VecDeque<Option<f32>>,
     /// HTTP responses per second by status class. A series starts with the first response of its
@@ -128,70 +129,70 @@ struct Series {
     before: Totals,
     points: Points,
     recent: VecDeque<Totals>,
-    /// The step in which errors became a problem.
+    /// The step in which the error rate reached the threshold.
     failing_since: Option<u64>,
 }
 
 impl TrafficHistory {
-    /// Takes in the counters of all subjects at the end of `step`. Subjects that are left out are
-    /// forgotten.
+    /// Records the counters of all subjects at the end of `step`, and drops subjects that are not
+    /// listed.
     pub fn record(&mut self, step: u64, now: impl IntoIterator<Item = (Subject, Totals)>) {
-        let missed = step.saturating_sub(self.step).saturating_sub(1).min(KEPT as u64);
+        let missed = step.saturating_sub(self.step).saturating_sub(1).min(MAX_STEPS as u64);
         let first = self.step == 0;
         self.step = step;
         let mut known = std::mem::take(&mut self.series);
-        for (subject, totals) in now.into_iter().take(MOST_SERIES) {
+        for (subject, totals) in now.into_iter().take(MAX_SERIES) {
             let series = known.remove(&subject);
-            // What a node has counted before its first step, or a rule that was not there, is no rate.
+            // The first sample is only a baseline, because it covers an unknown period.
             let fresh = series.is_none() && first;
-            // All plots are equally long, also that of a rule that has just come.
-            let missed = if series.is_none() { KEPT as u64 } else { missed };
+            // Pad a new series, so that all series have the same length.
+            let missed = if series.is_none() { MAX_STEPS as u64 } else { missed };
             let mut series = series.unwrap_or_default();
             let before = std::mem::replace(&mut series.before, totals.clone());
             let since = if fresh { Totals::default() } else { totals.since(&before) };
             (0..missed).for_each(|_| series.points.push(None, &LatencyCounts::default()));
             series.recent.push_back(since);
-            series.recent.drain(..series.recent.len().saturating_sub(RECENT));
+            series.recent.drain(..series.recent.len().saturating_sub(RECENT_STEPS));
             series.points.step = step;
-            // As many requests as for the figure of `now`: of few the slowest says little.
+            // Use the latencies of several steps, because percentiles of few requests are noisy.
             let times = series.now().times;
             series.points.push(series.recent.back(), &times);
-            let fails = series.fails();
-            series.failing_since = series.failing_since.or(Some(step)).filter(|_| fails);
+            let is_failing = series.is_failing();
+            series.failing_since = series.failing_since.or(Some(step)).filter(|_| is_failing);
             self.series.insert(subject, series);
         }
     }
 
-    /// What each subject does now.
+    /// The current rates of each subject.
     pub fn now(&self) -> impl Iterator<Item = (Subject, Traffic)> {
         self.series.iter().map(|(subject, series)| (subject.clone(), series.now()))
     }
 
-    /// The plots of the last minutes.
+    /// The time series of each subject.
     pub fn points(&self) -> impl Iterator<Item = (&Subject, &Points)> {
         self.series.iter().map(|(subject, series)| (subject, &series.points))
     }
 
-    /// Those of rules and routes, as many as take up to `room` bytes as JSON: rules first, and all in
-    /// the order of their names, so that nodes leave out the same ones.
-    pub fn plots(&self, mut room: usize) -> impl Iterator<Item = (&Subject, &Points)> {
+    /// The series of rules and routes that fit in `budget` bytes of JSON. Rules come first, in name
+    /// order, so that all nodes omit the same series.
+    pub fn plots(&self, mut budget: usize) -> impl Iterator<Item = (&Subject, &Points)> {
         let mut plots: Vec<_> =
             self.points().filter(|(subject, _)| subject.limit.is_none()).collect();
         plots.sort_unstable_by_key(|(subject, _)| (subject.route.is_some(), *subject));
         plots.into_iter().take_while(move |plot| {
             let length = serde_json::to_vec(plot).map_or(usize::MAX, |json| json.len() + 1);
-            let fits = length <= room;
-            room = room.saturating_sub(length);
+            let fits = length <= budget;
+            budget = budget.saturating_sub(length);
             fits
         })
     }
 }
 
 impl Series {
-    fn fails(&self) -> bool {
+    fn is_failing(&self) -> bool {
         let sum = |of: fn(&Totals) -> u64| self.recent.iter().map(of).sum::<u64>() as f64;
         let (count, errors) = (sum(|step| step.count), sum(|step| step.errors));
-        errors > 0.0 && errors >= BAD_SHARE * count
+        errors > 0.0 && errors >= ERROR_RATE_THRESHOLD * count
     }
 
     fn now(&self) -> Traffic {
@@ -246,7 +247,9 @@ impl Totals {
 impl Points {
     fn push(&mut self, since: Option<&Totals>, times: &LatencyCounts) {
         let rate = |count: u64| (count as f64 * 1000.0 / STEP_MS as f64) as f32;
-        let ms = |quantile| Some(short(times.quantile(quantile)?.as_secs_f64() * 1000.0) as f32);
+        let ms = |quantile| {
+            Some(round_significant(times.quantile(quantile)?.as_secs_f64() * 1000.0) as f32)
+        };
         push(&mut self.rate, since.map(|since| rate(since.count)));
         push(&mut self.errors, since.map(|since| rate(since.errors)));
         for (points, quantile) in [(&mut self.p50, 0.5), (&mut self.p99, 0.99)] {
@@ -266,7 +269,7 @@ impl Points {
         self.statuses.retain(|_, points| points.iter().rev().any(|point| *point > Some(0.0)));
     }
 
-    /// Joins the points of another node, step by step.
+    /// Merges the series of another node, aligned by step.
     pub fn add(&mut self, other: &Points) {
         if self.rate.is_empty() {
             self.step = other.step;
@@ -289,37 +292,38 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 
 fn push(points: &mut VecDeque<Option<f32>>, point: Option<f32>) {
     points.push_back(point);
-    points.drain(..points.len().saturating_sub(KEPT));
+    points.drain(..points.len().saturating_sub(MAX_STEPS));
 }
 
-/// Joins points that end with the step `ends` with those of another node, which end with `until`.
+/// Merges `other`, which ends at `other_end`, into `own`, which ends at `own_end`.
 fn join(
     own: &mut VecDeque<Option<f32>>,
     other: &VecDeque<Option<f32>>,
-    (ends, until): (u64, u64),
-    both: fn(f32, f32) -> f32,
+    (own_end, other_end): (u64, u64),
+    combine: fn(f32, f32) -> f32,
 ) {
-    // From the last point backwards; `ahead` steps of the other are not over here.
-    let ahead = until.saturating_sub(ends) as usize;
-    let behind = ends.saturating_sub(until) as usize;
+    // Iterate backward from the latest point, skipping steps that this node has not reached.
+    let ahead = other_end.saturating_sub(own_end) as usize;
+    let behind = own_end.saturating_sub(other_end) as usize;
     for (back, point) in other.iter().rev().skip(ahead).enumerate() {
         let back = back + behind;
-        if back >= KEPT {
+        if back >= MAX_STEPS {
             break;
         }
         while own.len() <= back {
             own.push_front(None);
         }
-        let at = own.len() - 1 - back;
-        own[at] = match (own[at], point) {
-            (Some(own), Some(point)) => Some(both(own, *point)),
+        let index = own.len() - 1 - back;
+        own[index] = match (own[index], point) {
+            (Some(own), Some(point)) => Some(combine(own, *point)),
             (own, point) => own.or(*point),
         };
     }
 }
 
-/// Three digits are shown, and what has not changed in them is not sent again.
-pub(super) fn short(value: f64) -> f64 {
+/// Rounds to the three significant digits that are displayed, so that invisible changes are not
+/// streamed.
+pub(super) fn round_significant(value: f64) -> f64 {
     if value == 0.0 || !value.is_finite() {
         return value;
     }
@@ -344,12 +348,12 @@ mod tests {
         let mut history = TrafficHistory::default();
         history.record(100, [(web(), totals(5000))]);
         let now = |history: &TrafficHistory| history.now().next().unwrap().1;
-        assert_eq!(now(&history).rate, 0.0, "what was before the first step is no rate");
+        assert_eq!(now(&history).rate, 0.0, "the first sample is a baseline");
         for step in 1..=10 {
             history.record(100 + step, [(web(), totals(5000 + 20 * step))]);
         }
         assert_eq!((now(&history).rate, now(&history).errors), (10.0, 1.0));
-        // Three steps were missed, and the next one has what came in all of them.
+        // Three steps are missed, and the next one includes their traffic.
         history.record(114, [(web(), totals(5300))]);
         let (_, points) = history.points().next().unwrap();
         assert_eq!(
@@ -359,13 +363,13 @@ mod tests {
         let later = Subject { rule: "later".into(), ..web() };
         history.record(115, [(web(), totals(5300)), (later, totals(10))]);
         let lengths: Vec<_> = history.points().map(|(_, points)| points.rate.len()).collect();
-        assert_eq!(lengths, [KEPT, KEPT], "plots of one width show the same minutes");
+        assert_eq!(lengths, [MAX_STEPS, MAX_STEPS], "all series cover the same period");
         history.record(116, []);
         assert_eq!(history.points().count(), 0, "a rule that is gone is forgotten");
     }
 
     #[test]
-    fn errors_are_a_problem_since_the_step_in_which_they_became_one() {
+    fn failing_since_is_the_step_that_crossed_the_threshold() {
         let mut history = TrafficHistory::default();
         let record = |history: &mut TrafficHistory, step, errors| {
             let totals = Totals { count: 100 * step, errors, ..Totals::default() };
@@ -375,8 +379,12 @@ mod tests {
         assert_eq!((1..=5).find_map(|step| record(&mut history, step, step)), None);
         assert_eq!(record(&mut history, 6, 50), Some(12.0));
         assert_eq!(record(&mut history, 7, 90), Some(12.0));
-        let well = (8..=11).map(|step| record(&mut history, step, 90)).collect::<Vec<_>>();
-        assert_eq!(well, [Some(12.0), Some(12.0), None, None], "they are over with the last step");
+        let recovered = (8..=11).map(|step| record(&mut history, step, 90)).collect::<Vec<_>>();
+        assert_eq!(
+            recovered,
+            [Some(12.0), Some(12.0), None, None],
+            "the failure ends with the window"
+        );
 
         let mut sum = Traffic { failing_since: Some(20.0), ..Traffic::default() };
         sum.add(&Traffic { failing_since: Some(12.0), ..Traffic::default() });
@@ -384,16 +392,16 @@ mod tests {
         assert_eq!(sum.failing_since, Some(12.0));
     }
 
-    /// So many `requests` that took up to `ms`, and more than the bucket below it.
+    /// A histogram with `requests` in the bucket that ends at `ms`.
     fn times(ms: u64, requests: u64) -> LatencyCounts {
         let mut times = LatencyCounts::default();
-        let at = [(1, 9), (10, 16), (100, 23)].iter().find(|(bound, _)| *bound == ms).unwrap().1;
-        times.add(std::iter::repeat_n(0, at).chain([requests]));
+        let index = [(1, 9), (10, 16), (100, 23)].iter().find(|(bound, _)| *bound == ms).unwrap().1;
+        times.add(std::iter::repeat_n(0, index).chain([requests]));
         times
     }
 
     #[test]
-    fn times_become_points_and_a_rule_without_any_has_none() {
+    fn only_rules_with_latencies_have_latency_series() {
         let mut history = TrafficHistory::default();
         let mut all = LatencyCounts::default();
         history.record(1, [(web(), Totals::default())]);
@@ -403,10 +411,9 @@ mod tests {
             history.record(step, [(web(), totals)]);
         }
         let (_, points) = history.points().next().unwrap();
-        let within = |points: &VecDeque<Option<f32>>, most: &[f32]| {
+        let within = |points: &VecDeque<Option<f32>>, max: &[f32]| {
             let all = points.iter().map(|point| point.unwrap_or(0.0));
-            points.len() == most.len()
-                && all.zip(most).all(|(ms, most)| ms <= *most && ms >= 0.7 * most)
+            points.len() == max.len() && all.zip(max).all(|(ms, max)| ms <= *max && ms >= 0.7 * max)
         };
         assert!(within(&points.p50, &[10.0, 10.0, 10.0, 100.0, 0.0]), "{:?}", points.p50);
         assert!(within(&points.p99, &[10.0, 100.0, 100.0, 100.0, 0.0]), "{:?}", points.p99);
@@ -437,22 +444,22 @@ mod tests {
         sum.add(&points);
         assert_eq!(sum.statuses["4xx"], [Some(6.0), Some(0.0)]);
 
-        let (later, _) = (5..=4 + KEPT as u64).map(|step| record(step, 6)).last().unwrap();
+        let (later, _) = (5..=4 + MAX_STEPS as u64).map(|step| record(step, 6)).last().unwrap();
         assert_eq!(later.statuses.keys().collect::<Vec<_>>(), ["2xx"]);
     }
 
     #[test]
-    fn an_hour_takes_no_more_than_minutes() {
+    fn series_length_is_bounded() {
         let mut history = TrafficHistory::default();
         let totals = |step| Totals { times: times(10, step), ..totals(step) };
         (1..=1800).for_each(|step| history.record(step, [(web(), totals(step))]));
         let (_, points) = history.points().next().unwrap();
         let lengths = [&points.rate, &points.errors, &points.p50, &points.p99].map(VecDeque::len);
-        assert_eq!(lengths, [KEPT; 4]);
+        assert_eq!(lengths, [MAX_STEPS; 4]);
     }
 
     #[test]
-    fn plots_that_an_answer_has_no_room_for_are_left_out_routes_first() {
+    fn routes_are_omitted_first_when_series_exceed_the_budget() {
         let mut history = TrafficHistory::default();
         let subject = |rule: &str, route: Option<&str>, limit| Subject {
             rule: rule.into(),
@@ -467,20 +474,20 @@ mod tests {
             subject("a", None, None),
         ];
         history.record(1, all.map(|subject| (subject, totals(1))));
-        let plots = |room| -> Vec<_> {
-            let points = history.plots(room);
+        let plots = |budget| -> Vec<_> {
+            let points = history.plots(budget);
             points.map(|(subject, _)| (&*subject.rule, subject.route.is_some())).collect()
         };
         assert_eq!(plots(usize::MAX), [("a", false), ("b", false), ("a", true), ("b", true)]);
         let first: Vec<_> = history.plots(usize::MAX).take(3).collect();
-        let room = serde_json::to_string(&first).unwrap().len();
-        assert_eq!(plots(room), [("a", false), ("b", false), ("a", true)]);
-        assert_eq!(plots(room - 2), [("a", false), ("b", false)]);
+        let budget = serde_json::to_string(&first).unwrap().len();
+        assert_eq!(plots(budget), [("a", false), ("b", false), ("a", true)]);
+        assert_eq!(plots(budget - 2), [("a", false), ("b", false)]);
         assert_eq!(plots(0), []);
     }
 
     #[test]
-    fn points_of_nodes_add_up_by_their_steps() {
+    fn series_of_nodes_are_merged_by_step() {
         let points = |step, rate: &[f32]| Points {
             step,
             rate: rate.iter().copied().map(Some).collect(),

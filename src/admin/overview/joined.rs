@@ -1,11 +1,11 @@
-//! Joins what the asked node knows of the cluster with what each node says of itself.
+//! Builds the overview from the queried node's views and the reports of all nodes.
 
 mod rates;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 
-use super::history::{Subject, Traffic, short};
+use super::history::{Subject, Traffic, round_significant};
 use super::verdict::verdict;
 use super::{
     BackendRow, CertificateRow, Fullness, LimitRow, NodePart, NodeRow, Overview, Plots, RuleRow,
@@ -17,15 +17,15 @@ use crate::admin::humanize::{self, natural_order};
 use crate::admin::limited_clients::{LimitedClient, LimitedClients};
 use crate::base::time;
 
-/// Limited clients that are shown, and that each node tells of.
+/// Maximum number of limited clients in the overview, and in each node's report.
 pub const MOST_CLIENTS: usize = 50;
 
-/// What the asked node shows by the other paths of the API.
+/// The queried node's own API views.
 #[derive(Clone, Debug, Default)]
 pub struct Views {
-    /// Itself.
+    /// Node status.
     pub status: Status,
-    /// The cluster's members; none where there is no cluster.
+    /// Cluster members; empty for a standalone node.
     pub members: Members,
     /// Rules and routes.
     pub rules: Rules,
@@ -37,23 +37,23 @@ pub struct Views {
     pub bans: Bans,
 }
 
-/// The answer of a node, by its name.
+/// One node's response.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Answer {
     /// Its name.
     pub node: String,
-    /// What it says of itself, or why it said nothing.
+    /// Its report, or the reason why it is missing.
     pub part: Result<NodePart, String>,
 }
 
-/// The overview, judged. `now` is in milliseconds since 1970.
+/// Builds the overview and its health summary. `now` is in Unix milliseconds.
 pub fn joined(views: &Views, answers: &[Answer], now: u64) -> Overview {
     let now = now as f64 / 1000.0;
     let mut parts: Vec<(String, &NodePart)> = answers
         .iter()
         .filter_map(|answer| Some((answer.node.clone(), answer.part.as_ref().ok()?)))
         .collect();
-    // The asked one is no better than the others: all say the same.
+    // Sort by name, so that every node produces the same overview.
     parts.sort_by(|(one, _), (other, _)| natural_order(one, other));
     let mut traffic: HashMap<&Subject, Traffic> = HashMap::new();
     for (subject, own) in parts.iter().flat_map(|(_, part)| &part.traffic) {
@@ -85,7 +85,7 @@ pub fn joined(views: &Views, answers: &[Answer], now: u64) -> Overview {
     overview
 }
 
-/// The plots of all nodes together.
+/// Merges the time series of all nodes.
 pub fn joined_points<'a>(parts: impl Iterator<Item = &'a NodePart>) -> Plots {
     let mut all = Plots::new();
     for (subject, points) in parts.flat_map(|part| &part.points) {
@@ -98,7 +98,7 @@ pub fn joined_points<'a>(parts: impl Iterator<Item = &'a NodePart>) -> Plots {
     all
 }
 
-/// The subjects of `limits`, in their order: a rule may have several.
+/// The subject of each limit, in order. A rule can have several limits.
 pub fn limit_subjects(limits: &[Limit]) -> Vec<Subject> {
     let mut before: HashMap<&str, usize> = HashMap::new();
     let subject =
@@ -127,17 +127,17 @@ fn rules(
         RuleRow {
             rule: rule.to_owned(),
             route,
-            rate: short(now.rate),
-            errors: short(now.errors),
+            rate: round_significant(now.rate),
+            errors: round_significant(now.errors),
             failing_since: now.failing_since,
-            p50: p50.map(short),
-            p99: p99.map(short),
+            p50: p50.map(round_significant),
+            p99: p99.map(round_significant),
             active: full.limit.map(|_| full.active),
             limit: full.limit,
             waiting: full.waiting,
-            longest_wait_s: short(full.longest_wait_s),
-            up: short(now.up),
-            down: short(now.down),
+            longest_wait_s: round_significant(full.longest_wait_s),
+            up: round_significant(now.up),
+            down: round_significant(now.down),
             statuses: rates::statuses(&now),
             ..RuleRow::default()
         }
@@ -154,7 +154,7 @@ fn rules(
             backends_total: rule.backends_total,
             ..row(&rule.name, None)
         });
-        // A rule with a single way says all in its own row.
+        // A single route would only repeat the rule's row.
         if rule.routes.len() > 1 {
             let routes = rule.routes.iter().map(|route| row(&rule.name, Some(&route.name)));
             rows.extend(routes.map(|route| RuleRow { protocol: protocol.clone(), ..route }));
@@ -164,53 +164,53 @@ fn rules(
 }
 
 fn backends(views: &Views, parts: &[(String, &NodePart)], now: f64) -> Vec<BackendRow> {
-    // Of nodes that check the same backend, the first one's words.
+    // If several nodes check a backend, use the first node's reason.
     let mut found: HashMap<(&str, &str), &str> = HashMap::new();
     for down in parts.iter().flat_map(|(_, part)| &part.down) {
         found.entry((&down.rule, &down.address)).or_insert(&down.why);
     }
-    let orders: HashMap<(&str, &str, &str), &BackendOverride> = views
+    let overrides: HashMap<(&str, &str, &str), &BackendOverride> = views
         .status
         .overlay
         .iter()
-        .filter(|order| order.idle.is_none())
-        .map(|order| ((&*order.rule, &*order.backend, &*order.act), order))
+        .filter(|applied| applied.idle.is_none())
+        .map(|applied| ((&*applied.rule, &*applied.backend, &*applied.act), applied))
         .collect();
     let row = |backend: &Backend| {
         let own = backend.opinions.get(&views.status.node);
-        // No result in a row says what the verdict says: the last one was another.
-        let wavers = own.is_some_and(|own| own.verdict == "up" && own.streak == 0);
-        let said = &backend.last_check;
+        // A streak of 0 means that the last check failed, although the backend is still up.
+        let last_check_failed = own.is_some_and(|own| own.verdict == "up" && own.streak == 0);
+        let last_check = &backend.last_check;
         let found = match &*backend.state {
             "down" => found.get(&(&*backend.rule, &*backend.address)).copied().map(str::to_owned),
             "ejected" => Some("too many failed connections or requests".to_owned()),
-            "up" if wavers => Some(format!("last health check failed: {said}")),
+            "up" if last_check_failed => Some(format!("last health check failed: {last_check}")),
             _ => None,
         };
         let act = if backend.state == "drain" { "drain" } else { "weight" };
-        // One address of a name may be drained by itself.
-        let ordered = |by: &str| orders.get(&(&*backend.rule, by, act)).copied();
-        let order = ordered(&backend.name).or_else(|| ordered(&backend.address));
-        self::backend(backend, found, order, now)
+        // An override can target either the configured name or one resolved address.
+        let find_override = |by: &str| overrides.get(&(&*backend.rule, by, act)).copied();
+        let applied = find_override(&backend.name).or_else(|| find_override(&backend.address));
+        self::backend(backend, found, applied, now)
     };
     views.backends.backends.iter().map(row).collect()
 }
 
-/// `found`: what is wrong by its checks. `order`: what drained it, or gave it its weight.
+/// `found` is the health check failure, and `applied` the override that drained or reweighted it.
 fn backend(
     backend: &Backend,
     found: Option<String>,
-    order: Option<&BackendOverride>,
+    applied: Option<&BackendOverride>,
     now: f64,
 ) -> BackendRow {
     let verdict = if backend.state == "up" { "up" } else { "down" };
     let agreeing = || backend.opinions.values().filter(|opinion| opinion.verdict == verdict);
     let open = backend.circuit.as_ref().filter(|circuit| circuit.state != "closed");
-    let idle = order.filter(|_| backend.state == "drain" || backend.weight == 0);
-    let (passed, why) = match (idle, open) {
-        (Some(order), _) => {
-            let since = time::of_rfc3339(&order.since).map(|ms| now - ms as f64 / 1000.0);
-            (since, Some(format!("override issued on {}", order.by)))
+    let idle = applied.filter(|_| backend.state == "drain" || backend.weight == 0);
+    let (elapsed, why) = match (idle, open) {
+        (Some(applied), _) => {
+            let since = time::of_rfc3339(&applied.since).map(|ms| now - ms as f64 / 1000.0);
+            (since, Some(format!("override issued on {}", applied.by)))
         }
         (None, Some(circuit)) => (circuit.open_s, circuit.reason.clone().or(found)),
         (None, None) => {
@@ -218,17 +218,20 @@ fn backend(
             (None, found.or_else(last))
         }
     };
-    let passed = passed.or_else(|| backend.found_for(verdict));
+    let elapsed = elapsed.or_else(|| backend.time_in_state(verdict));
     BackendRow {
         rule: backend.rule.clone(),
         address: backend.address.clone(),
         name: backend.name.clone(),
         state: backend.state.clone(),
-        since: passed.map(|passed| (now - passed).round()),
-        since_s: passed,
+        since: elapsed.map(|elapsed| (now - elapsed).round()),
+        since_s: elapsed,
         why: why.filter(|why| !why.is_empty()),
         check: backend.last_check.clone(),
-        latency_ms: agreeing().filter_map(|opinion| opinion.latency_ms).reduce(f64::min).map(short),
+        latency_ms: agreeing()
+            .filter_map(|opinion| opinion.latency_ms)
+            .reduce(f64::min)
+            .map(round_significant),
         votes: backend.votes.clone(),
         active: backend.cluster_active.max(backend.active),
         limit: backend.limit,
@@ -250,14 +253,14 @@ fn limits(views: &Views, traffic: &dyn Fn(&Subject) -> Traffic) -> Vec<LimitRow>
             shared: limit.shared,
             burst: limit.burst,
             per_node: limit.scope == "node",
-            admitted: short(now.rate),
-            refused: short(now.errors),
+            admitted: round_significant(now.rate),
+            refused: round_significant(now.errors),
         }
     };
     limits.iter().zip(limit_subjects(limits)).map(row).collect()
 }
 
-/// Those that are limited most, each with what all nodes know of it.
+/// The most rejected clients, merged across nodes.
 fn clients(parts: &[(String, &NodePart)]) -> Vec<LimitedClient> {
     let mut all = LimitedClients::default();
     parts.iter().for_each(|(_, part)| all.join(part.limited.clone()));
@@ -269,8 +272,8 @@ fn nodes(views: &Views, answers: &[Answer], now: f64) -> Vec<NodeRow> {
     let answers: HashMap<&str, &Answer> =
         answers.iter().map(|answer| (answer.node.as_str(), answer)).collect();
     let status = &views.status;
-    // Without a cluster there is one node, and no member.
-    let alone = Member {
+    // A standalone node has no member list, so synthesize its entry.
+    let standalone = Member {
         name: status.node.clone(),
         address: String::new(),
         state: "alive".to_owned(),
@@ -281,18 +284,18 @@ fn nodes(views: &Views, answers: &[Answer], now: f64) -> Vec<NodeRow> {
         ..Member::default()
     };
     let members = match &views.members.members[..] {
-        [] => std::slice::from_ref(&alone),
+        [] => std::slice::from_ref(&standalone),
         members => members,
     };
     let mut members: Vec<&Member> = members.iter().collect();
     members.sort_by(|one, other| natural_order(&one.name, &other.name));
-    let usual = usual_digest(&members);
+    let majority = majority_digest(&members);
     let since =
         |member: &Member| answers.get(member.name.as_str())?.part.as_ref().ok()?.config_since;
-    // The first that ran it: others have started since then.
-    let usual_since = members
+    // Use the earliest load time, because other nodes may have restarted since.
+    let majority_since = members
         .iter()
-        .filter(|member| Some(member.config_digest.as_str()) == usual)
+        .filter(|member| Some(member.config_digest.as_str()) == majority)
         .filter_map(|member| since(member))
         .reduce(f64::min);
     let row = |member: &Member| {
@@ -306,7 +309,7 @@ fn nodes(views: &Views, answers: &[Answer], now: f64) -> Vec<NodeRow> {
         let gone = ["failed", "left"].contains(&member.state.as_str());
         let drift = !gone
             && !member.config_digest.is_empty()
-            && usual.is_some_and(|usual| usual != member.config_digest);
+            && majority.is_some_and(|majority| majority != member.config_digest);
         NodeRow {
             name: member.name.clone(),
             address: member.address.clone(),
@@ -314,17 +317,17 @@ fn nodes(views: &Views, answers: &[Answer], now: f64) -> Vec<NodeRow> {
             state: member.state.clone(),
             since: (now - member.since_s).round(),
             since_s: member.since_s,
-            // Who only fails to answer may serve all the same.
+            // A node that does not respond to this query may still be serving traffic.
             ready: !gone && not_ready.is_none(),
             why: not_ready.or_else(|| silent.filter(|_| !gone).map(str::to_owned)),
             connections: part.map(|part| part.connections),
             round_trip_ms: member.round_trip_ms,
             config: member.config_digest.clone(),
             drift,
-            // The two differ since the later one came.
+            // The drift began when the later of the two configurations was loaded.
             drift_since: since(member)
                 .filter(|_| drift)
-                .map(|since| usual_since.map_or(since, |usual| usual.max(since)).round()),
+                .map(|since| majority_since.map_or(since, |majority| majority.max(since)).round()),
             version: member.version.clone(),
             ..NodeRow::default()
         }
@@ -332,16 +335,16 @@ fn nodes(views: &Views, answers: &[Answer], now: f64) -> Vec<NodeRow> {
     members.into_iter().map(row).collect()
 }
 
-/// The configuration that most members run; of two that as many run, that of the first member: every
-/// node is to tell the same one apart.
-fn usual_digest<'a>(members: &[&'a Member]) -> Option<&'a str> {
+/// The digest that most active members have. Ties go to the first member, so that all nodes flag
+/// the same members as drifting.
+fn majority_digest<'a>(members: &[&'a Member]) -> Option<&'a str> {
     let mut counts: HashMap<&str, (usize, Reverse<usize>)> = HashMap::new();
     let alive =
         members.iter().filter(|member| ["alive", "suspect"].contains(&member.state.as_str()));
-    for (at, member) in alive.filter(|member| !member.config_digest.is_empty()).enumerate() {
-        counts.entry(&member.config_digest).or_insert((0, Reverse(at))).0 += 1;
+    for (index, member) in alive.filter(|member| !member.config_digest.is_empty()).enumerate() {
+        counts.entry(&member.config_digest).or_insert((0, Reverse(index))).0 += 1;
     }
-    counts.into_iter().max_by_key(|(_, most)| *most).map(|(digest, _)| digest)
+    counts.into_iter().max_by_key(|(_, rank)| *rank).map(|(digest, _)| digest)
 }
 
 fn certificates(parts: &[(String, &NodePart)], now: f64) -> Vec<CertificateRow> {

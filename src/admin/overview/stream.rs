@@ -1,12 +1,12 @@
-//! The overview as it changes, as server-sent events (HTML standard, section 9.2): first all of it,
-//! then what has changed since. The plots of the last minutes come as soon as all nodes have given
-//! theirs: one that is dead holds up nothing else.
+//! Streams the overview as server-sent events (HTML standard, section 9.2): a full snapshot first,
+//! then only changes. The time series follow in a separate message, so that an unresponsive node
+//! does not delay the rest.
 //!
 //! ```text
-//! data: {"now": 1798000000, "backends": [{…}, {…}], …}                 all, with the time
-//! data: {"history": {…}}                                               the plots
-//! data: {"backends": {"1": {"active": 7}}}                             a field of the second row
-//! data: {"bans": [{…}]}                                                a list with more or fewer rows
+//! data: {"now": 1798000000, "backends": [{…}, {…}], …}                 snapshot and current time
+//! data: {"history": {…}}                                               time series
+//! data: {"backends": {"1": {"active": 7}}}                             one field of row 1
+//! data: {"bans": [{…}]}                                                a list whose length changed
 //! ```
 
 use std::convert::Infallible;
@@ -26,42 +26,42 @@ use super::{Overview, history};
 use crate::admin::node_api::NodeApi;
 use crate::base::time;
 
-/// How soon browsers open the next stream, milliseconds.
+/// The reconnection delay for browsers, in milliseconds.
 const RETRY: &str = "retry: 500\n";
 
-/// The stream until `ends`; `read_only` says why its reader can change nothing.
+/// Streams until `ends`. `read_only` is the reason why this client cannot make changes.
 pub fn stream(
     api: Arc<dyn NodeApi>,
     read_only: Option<&'static str>,
     ends: Instant,
 ) -> impl Stream<Item = Result<Frame<Bytes>, Infallible>> {
     let mut overviews = api.overviews();
-    // Where somebody looks already there is one, and nobody waits for the next.
+    // If another subscriber exists, send the current overview without waiting for the next.
     if *overviews.borrow() != Arc::default() {
         overviews.mark_changed();
     }
     let plots = tokio::spawn(async move { plots(&*api).await });
-    let begin = Reader { overviews, sent: None, plots: Some(plots) };
-    unfold(begin, move |mut reader| async move {
-        // An end that the browser is told of: it opens the next stream.
-        let text = timeout_at(ends.into(), reader.next(read_only)).await.ok()??;
-        Some((Ok(Frame::data(Bytes::from(text))), reader))
+    let begin = Subscriber { overviews, sent: None, plots: Some(plots) };
+    unfold(begin, move |mut subscriber| async move {
+        // End the stream cleanly, so that the browser reconnects.
+        let text = timeout_at(ends.into(), subscriber.next(read_only)).await.ok()??;
+        Some((Ok(Frame::data(Bytes::from(text))), subscriber))
     })
 }
 
-struct Reader {
+struct Subscriber {
     overviews: watch::Receiver<Arc<Overview>>,
-    /// What it has.
+    /// The last overview that was sent.
     sent: Option<Overview>,
-    /// `None`: it has them.
+    /// The pending time series; `None` once they have been sent.
     plots: Option<JoinHandle<Value>>,
 }
 
-impl Reader {
-    /// The next message; `None`: the node is gone.
+impl Subscriber {
+    /// The next message, or `None` if the node has stopped.
     async fn next(&mut self, read_only: Option<&'static str>) -> Option<String> {
         tokio::select! {
-            plots = arrived(&mut self.plots), if self.sent.is_some() => {
+            plots = wait_for_plots(&mut self.plots), if self.sent.is_some() => {
                 self.plots = None;
                 return Some(message([("history".to_owned(), plots)].into_iter().collect()));
             }
@@ -83,57 +83,57 @@ impl Reader {
     }
 }
 
-/// Resolves with the plots, once.
-async fn arrived(plots: &mut Option<JoinHandle<Value>>) -> Value {
+/// Waits for the time series. Stays pending if they have already been sent.
+async fn wait_for_plots(plots: &mut Option<JoinHandle<Value>>) -> Value {
     match plots {
         Some(plots) => plots.await.unwrap_or_default(),
         None => pending().await,
     }
 }
 
-/// JSON has no line feed of its own.
-fn message(news: Map<String, Value>) -> String {
-    format!("data: {}\n\n", Value::from(news))
+/// Compact JSON contains no newlines, so it fits on one `data` line.
+fn message(update: Map<String, Value>) -> String {
+    format!("data: {}\n\n", Value::from(update))
 }
 
-/// The parts of `new` that are not as in `old`.
+/// The parts of `new` that differ from `old`.
 fn changes(old: &Overview, new: &Overview) -> Map<String, Value> {
     let parts = [
-        ("node", one(&old.node, &new.node)),
-        ("version", one(&old.version, &new.version)),
-        ("read_only", one(&old.read_only, &new.read_only)),
-        ("verdict", one(&old.verdict, &new.verdict)),
-        ("rules", rows(&old.rules, &new.rules)),
-        ("backends", rows(&old.backends, &new.backends)),
-        ("limits", rows(&old.limits, &new.limits)),
-        ("clients", rows(&old.clients, &new.clients)),
-        ("nodes", rows(&old.nodes, &new.nodes)),
-        ("bans", rows(&old.bans, &new.bans)),
-        ("certificates", rows(&old.certificates, &new.certificates)),
+        ("node", diff_value(&old.node, &new.node)),
+        ("version", diff_value(&old.version, &new.version)),
+        ("read_only", diff_value(&old.read_only, &new.read_only)),
+        ("verdict", diff_value(&old.verdict, &new.verdict)),
+        ("rules", diff_rows(&old.rules, &new.rules)),
+        ("backends", diff_rows(&old.backends, &new.backends)),
+        ("limits", diff_rows(&old.limits, &new.limits)),
+        ("clients", diff_rows(&old.clients, &new.clients)),
+        ("nodes", diff_rows(&old.nodes, &new.nodes)),
+        ("bans", diff_rows(&old.bans, &new.bans)),
+        ("certificates", diff_rows(&old.certificates, &new.certificates)),
     ];
     parts.into_iter().filter_map(|(name, changed)| Some((name.to_owned(), changed?))).collect()
 }
 
-fn one<T: PartialEq + Serialize>(old: &T, new: &T) -> Option<Value> {
+fn diff_value<T: PartialEq + Serialize>(old: &T, new: &T) -> Option<Value> {
     (old != new).then(|| to_value(new).unwrap_or_default())
 }
 
-/// The fields that differ, by the place of their row; the whole list where there are more or fewer.
-fn rows<T: PartialEq + Serialize>(old: &[T], new: &[T]) -> Option<Value> {
+/// The changed fields by row index, or the whole list if its length changed.
+fn diff_rows<T: PartialEq + Serialize>(old: &[T], new: &[T]) -> Option<Value> {
     if old.len() != new.len() {
         return to_value(new).ok();
     }
     let pairs = old.iter().zip(new).enumerate().filter(|(_, (old, new))| old != new);
-    let row = |(at, (old, new)): (usize, (&T, &T))| {
+    let row = |(index, (old, new)): (usize, (&T, &T))| {
         let (old, mut new) = (object(old), object(new));
         new.retain(|name, value| old.get(name) != Some(value));
-        (at.to_string(), Value::from(new))
+        (index.to_string(), Value::from(new))
     };
     let changed: Map<String, Value> = pairs.map(row).collect();
     (!changed.is_empty()).then(|| changed.into())
 }
 
-/// What has named fields always becomes an object.
+/// Serializes a struct to a JSON object.
 fn object(value: &impl Serialize) -> Map<String, Value> {
     match to_value(value) {
         Ok(Value::Object(fields)) => fields,
@@ -143,10 +143,10 @@ fn object(value: &impl Serialize) -> Map<String, Value> {
 
 async fn plots(api: &dyn NodeApi) -> Value {
     let series = api.overview_plots().await;
-    json!({ "step_ms": history::STEP_MS, "length": history::KEPT, "series": series })
+    json!({ "step_ms": history::STEP_MS, "length": history::MAX_STEPS, "series": series })
 }
 
-/// The next overview.
+/// Waits for the next overview.
 pub async fn next(mut overviews: watch::Receiver<Arc<Overview>>) -> Option<Arc<Overview>> {
     overviews.changed().await.ok()?;
     let next = Arc::clone(&overviews.borrow_and_update());
@@ -167,21 +167,21 @@ mod tests {
     }
 
     #[test]
-    fn only_what_has_changed_is_sent() {
+    fn sends_only_changes() {
         let old = overview().without_ages();
         let mut next = overview();
         (next.nodes[0].since_s, next.backends[0].since_s) = (7.0, Some(3.0));
         assert_eq!(
             changes(&old, &next.clone().without_ages()),
             Map::new(),
-            "time alone is no news"
+            "elapsed time is not a change"
         );
 
         (next.backends[1].active, next.verdict.text) = (7, "well".into());
         let next = next.without_ages();
-        let mut news = Value::from(changes(&old, &next));
-        assert_eq!(news["verdict"].take()["text"], "well");
-        assert_eq!(news, json!({ "verdict": null, "backends": { "1": { "active": 7 } } }));
+        let mut update = Value::from(changes(&old, &next));
+        assert_eq!(update["verdict"].take()["text"], "well");
+        assert_eq!(update, json!({ "verdict": null, "backends": { "1": { "active": 7 } } }));
 
         let mut fewer = next.clone();
         fewer.backends.truncate(1);

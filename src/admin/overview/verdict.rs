@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, HashSet};
 use serde::{Deserialize, Serialize};
 
 use super::super::humanize;
-use super::history::BAD_SHARE;
+use super::history::ERROR_RATE_THRESHOLD;
 use super::{BackendRow, NodePart, NodeRow, Overview, RuleRow};
 
 /// Maximum number of problems in the list.
@@ -157,8 +157,8 @@ fn node(node: &NodeRow) -> Option<Problem> {
 
 fn errors(rule: &RuleRow) -> Option<Problem> {
     let share = rule.errors / rule.rate.max(rule.errors);
-    (rule.errors > MIN_ERRORS && share > BAD_SHARE).then(|| {
-        let level = if share > 5.0 * BAD_SHARE { Level::Bad } else { Level::Warn };
+    (rule.errors > MIN_ERRORS && share > ERROR_RATE_THRESHOLD).then(|| {
+        let level = if share > 5.0 * ERROR_RATE_THRESHOLD { Level::Bad } else { Level::Warn };
         let text = format!("Rule {} has an error rate of {:.0}%", rule.rule, 100.0 * share);
         Problem::new(level, text, rule.failing_since, "rules", "TidegateRequestsFail")
     })

@@ -1,4 +1,4 @@
-//! Responses as this listener writes them: JSON, pages, refusals and the heads of streams.
+//! Builds responses: JSON, HTML pages, errors and stream headers.
 
 use std::convert::Infallible;
 
@@ -15,32 +15,32 @@ use serde_json::json;
 
 use crate::admin::assets;
 use crate::admin::commands::{self, CommandError};
-use crate::admin::guard::Refusal;
+use crate::admin::guard::Rejection;
 
 /// A response.
 pub type HttpResponse = Response<Body>;
 
-/// Whole in memory, but for a stream of events.
+/// A response body. Only event streams are not fully buffered.
 pub type Body = UnsyncBoxBody<Bytes, Infallible>;
 
-/// The type of server-sent events.
+/// The content type of server-sent events.
 pub(super) const EVENT_STREAM: &str = "text/event-stream";
 pub(super) const HTML: &str = "text/html; charset=utf-8";
 
-pub(super) fn refused_command(refused: &CommandError) -> HttpResponse {
-    let status = match refused {
+pub(super) fn command_error_response(rejected: &CommandError) -> HttpResponse {
+    let status = match rejected {
         CommandError::Invalid(_) => StatusCode::BAD_REQUEST,
         CommandError::NotFound(_) => StatusCode::NOT_FOUND,
         CommandError::Conflict(_) => StatusCode::CONFLICT,
         CommandError::LastUsable(of) => {
-            let body = json!({ "error": refused.text(), "last_of": of });
+            let body = json!({ "error": rejected.text(), "last_of": of });
             return json(StatusCode::CONFLICT, &body);
         }
     };
-    error(status, &refused.text())
+    error(status, &rejected.text())
 }
 
-/// A response that proxies on the way are to pass on as it comes: nginx would keep it back.
+/// An empty event stream response that tells nginx not to buffer it.
 pub(super) fn streamed() -> HttpResponse {
     let mut response = respond(StatusCode::OK, EVENT_STREAM, "");
     let unbuffered = HeaderName::from_static("x-accel-buffering");
@@ -50,16 +50,16 @@ pub(super) fn streamed() -> HttpResponse {
 
 /// The response to a body that is larger than any command.
 pub fn too_large() -> HttpResponse {
-    let what = format!("the body is larger than {} bytes", commands::MAX_BODY);
-    error(StatusCode::PAYLOAD_TOO_LARGE, &what)
+    let message = format!("the body is larger than {} bytes", commands::MAX_BODY);
+    error(StatusCode::PAYLOAD_TOO_LARGE, &message)
 }
 
 /// The response to a body that did not arrive in time.
-pub fn too_slow() -> HttpResponse {
+pub fn body_timeout() -> HttpResponse {
     error(StatusCode::REQUEST_TIMEOUT, "timed out reading the request body")
 }
 
-/// `response` with a page of the dashboard in place of its body.
+/// Replaces the body of `response` with an HTML page.
 pub(super) fn page_with(mut response: HttpResponse, html: impl Into<Bytes>) -> HttpResponse {
     *response.body_mut() = Full::new(html.into()).boxed_unsync();
     let headers = response.headers_mut();
@@ -68,27 +68,27 @@ pub(super) fn page_with(mut response: HttpResponse, html: impl Into<Bytes>) -> H
     response
 }
 
-pub(super) fn refused(refusal: Refusal) -> HttpResponse {
-    let challenge = match refusal {
-        Refusal::NoToken => r#"Bearer realm="tidegate""#,
-        Refusal::WrongToken => r#"Bearer realm="tidegate", error="invalid_token""#,
-        Refusal::ForeignHost
-        | Refusal::ForeignOrigin
-        | Refusal::TokenNeeded
-        | Refusal::NoTls
-        | Refusal::Careless
-        | Refusal::CookieAlone
-        | Refusal::UnknownProxy => {
-            return error(StatusCode::FORBIDDEN, refusal.text());
+pub(super) fn rejection_response(rejection: Rejection) -> HttpResponse {
+    let challenge = match rejection {
+        Rejection::NoToken => r#"Bearer realm="tidegate""#,
+        Rejection::WrongToken => r#"Bearer realm="tidegate", error="invalid_token""#,
+        Rejection::ForeignHost
+        | Rejection::ForeignOrigin
+        | Rejection::TokenNotConfigured
+        | Rejection::NoTls
+        | Rejection::TlsRequired
+        | Rejection::MissingChangeToken
+        | Rejection::UnknownProxy => {
+            return error(StatusCode::FORBIDDEN, rejection.text());
         }
     };
-    let mut response = error(StatusCode::UNAUTHORIZED, refusal.text());
+    let mut response = error(StatusCode::UNAUTHORIZED, rejection.text());
     response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static(challenge));
     response
 }
 
-pub(super) fn error(status: StatusCode, what: &str) -> HttpResponse {
-    json(status, &json!({ "error": what }))
+pub(super) fn error(status: StatusCode, message: &str) -> HttpResponse {
+    json(status, &json!({ "error": message }))
 }
 
 pub(super) fn json(status: StatusCode, value: &impl Serialize) -> HttpResponse {
@@ -97,11 +97,11 @@ pub(super) fn json(status: StatusCode, value: &impl Serialize) -> HttpResponse {
             body.push(b'\n');
             respond(status, "application/json", body)
         }
-        // The types of the API always serialize; if one did not, the response says so.
-        Err(fault) => {
+        // Unreachable for the API types, which always serialize.
+        Err(cause) => {
             let body = format!(
                 "{{\"error\":\"cannot serialize the response as JSON, at line {}\"}}\n",
-                fault.line()
+                cause.line()
             );
             respond(StatusCode::INTERNAL_SERVER_ERROR, "application/json", body)
         }

@@ -1,4 +1,4 @@
-//! What a path leads to, who may have it, and by which methods.
+//! The admin endpoints, with their access rules and methods.
 
 use hyper::Method;
 
@@ -6,7 +6,7 @@ use crate::admin::commands::CommandKind;
 use crate::admin::views::View;
 use crate::admin::{assets, connections, manual};
 
-/// What a path leads to.
+/// An endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Route {
     Index,
@@ -19,7 +19,7 @@ pub(super) enum Route {
     EventStream,
     Overview,
     OverviewStream,
-    /// A file of the dashboard.
+    /// A static file: its content type and content.
     Asset(&'static str, &'static str),
     /// A page of the manual.
     Manual(manual::Page),
@@ -73,12 +73,13 @@ impl Route {
         })
     }
 
-    /// Whether anybody may have it: probes, and the files of the page that asks for the token.
+    /// Whether the route needs no token: the probes, and the static files that the sign-in page
+    /// loads.
     pub(super) fn is_public(self) -> bool {
         matches!(self, Route::Live | Route::Ready | Route::Asset(..))
     }
 
-    pub(super) fn changes(self) -> bool {
+    pub(super) fn is_mutating(self) -> bool {
         matches!(self, Route::Reload | Route::Leave | Route::Command(_) | Route::KillConnections)
     }
 
@@ -91,15 +92,15 @@ impl Route {
         match self {
             Route::View(View::Bans) | Route::Command(CommandKind::Ban) => "GET, HEAD, POST",
             Route::Session => "POST, DELETE",
-            _ if self.changes() => "POST",
+            _ if self.is_mutating() => "POST",
             _ => "GET, HEAD",
         }
     }
 
-    pub(super) fn takes(self, method: &Method) -> bool {
+    pub(super) fn accepts(self, method: &Method) -> bool {
         if self == Route::Session {
             method == Method::POST || method == Method::DELETE
-        } else if self.changes() {
+        } else if self.is_mutating() {
             method == Method::POST
         } else {
             method == Method::GET || method == Method::HEAD

@@ -19,7 +19,7 @@ const LOOPBACK: Link = Link {
     has_tls: false,
 };
 
-fn ask(fake: &FakeNode, guard: &Guard, method: &str, path: &str, token: &str) -> HttpResponse {
+fn call(fake: &FakeNode, guard: &Guard, method: &str, path: &str, token: &str) -> HttpResponse {
     send(fake, guard, method, path, token, b"")
 }
 
@@ -37,14 +37,14 @@ fn send(
     }
     let head = request.body(()).unwrap().into_parts().0;
     match authorize(&head, LOOPBACK, guard) {
-        // The fake waits for nobody.
+        // The fake node responds immediately.
         Ok(authorized) => handle(authorized, body, fake).now_or_never().unwrap(),
-        Err(refused) => *refused,
+        Err(rejected) => *rejected,
     }
 }
 
 fn get(fake: &FakeNode, path: &str) -> HttpResponse {
-    ask(fake, &Guard::new(None), "GET", path, "")
+    call(fake, &Guard::new(None), "GET", path, "")
 }
 
 async fn body(response: HttpResponse) -> Vec<u8> {
@@ -52,7 +52,7 @@ async fn body(response: HttpResponse) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn every_view_has_its_type() {
+async fn every_view_deserializes_to_its_type() {
     let fake = FakeNode::busy();
     macro_rules! is {
         ($path:literal, $shape:ty, $want:expr) => {
@@ -80,23 +80,23 @@ async fn every_view_has_its_type() {
 }
 
 #[tokio::test]
-async fn events_come_once_or_as_a_stream_that_says_where_to_go_on() {
+async fn events_are_returned_once_or_streamed_with_a_cursor() {
     let fake = FakeNode::busy();
     let want = fake.events.events.clone();
     let once: Events = serde_json::from_slice(&body(get(&fake, "/api/v1/events")).await).unwrap();
     assert_eq!((&once.events, &*once.next), (&want, "1"));
     for wrong in ["kind=failed", "after=elsewhere", "since=ever"] {
-        let refused = get(&fake, &format!("/api/v1/events?{wrong}"));
-        assert_eq!(refused.status(), StatusCode::BAD_REQUEST, "{wrong}");
+        let rejected = get(&fake, &format!("/api/v1/events?{wrong}"));
+        assert_eq!(rejected.status(), StatusCode::BAD_REQUEST, "{wrong}");
     }
 
     let head = Request::get("/api/v1/events/stream").body(()).unwrap().into_parts().0;
-    let asked = authorize(&head, LOOPBACK, &Guard::new(None)).unwrap();
-    assert!(asked.is_stream(&Method::GET));
+    let parsed = authorize(&head, LOOPBACK, &Guard::new(None)).unwrap();
+    assert!(parsed.is_stream(&Method::GET));
     let closes = time::now() + std::time::Duration::from_secs(60);
-    let response = stream(asked, &(Arc::new(fake) as Arc<dyn NodeApi>), closes).await;
+    let response = stream(parsed, &(Arc::new(fake) as Arc<dyn NodeApi>), closes).await;
     assert_eq!(response.headers()[CONTENT_TYPE], "text/event-stream");
-    // The fake knows no third place, which ends the stream.
+    // The fake node rejects the third cursor, which ends the stream.
     let text = String::from_utf8(body(response).await).unwrap();
     let data = serde_json::to_string(&want[0]).unwrap();
     let message = format!("data: {data}\n\n");
@@ -104,24 +104,24 @@ async fn events_come_once_or_as_a_stream_that_says_where_to_go_on() {
 }
 
 #[tokio::test]
-async fn a_page_gets_the_overview_and_what_happens_by_one_stream() {
+async fn one_stream_carries_the_overview_and_events() {
     let fake = FakeNode::busy();
     let event = serde_json::to_string(&fake.events.events[0]).unwrap();
     let fake: Arc<dyn NodeApi> = Arc::new(fake);
-    let ask = async |path: &str| {
+    let call = async |path: &str| {
         let head = Request::get(path).body(()).unwrap().into_parts().0;
-        let asked = authorize(&head, LOOPBACK, &Guard::new(None)).unwrap();
+        let parsed = authorize(&head, LOOPBACK, &Guard::new(None)).unwrap();
         let closes = time::now() + std::time::Duration::from_secs(60);
-        String::from_utf8(body(stream(asked, &fake, closes).await).await).unwrap()
+        String::from_utf8(body(stream(parsed, &fake, closes).await).await).unwrap()
     };
-    let text = ask("/api/v1/overview/stream?since=24h&origin=https%3A%2F%2Fops.example").await;
+    let text = call("/api/v1/overview/stream?since=24h&origin=https%3A%2F%2Fops.example").await;
     assert!(text.contains(&format!("event: happened\ndata: {event}\n\nid: 1\n\n")), "{text}");
     assert!(text.contains("\"verdict\":") && text.contains("admin.trusted_origins"), "{text}");
-    assert!(!ask("/api/v1/overview/stream").await.contains("happened"));
+    assert!(!call("/api/v1/overview/stream").await.contains("happened"));
 }
 
 #[tokio::test]
-async fn limited_clients_and_the_configuration_are_asked_for_by_parameters() {
+async fn limited_clients_and_config_accept_query_parameters() {
     let fake = FakeNode::busy();
     let path = "/api/v1/limits/clients?rule=web&client=10.0.0.0%2F8&limit=5&nodes=all";
     let shown: LimitedClients = serde_json::from_slice(&body(get(&fake, path)).await).unwrap();
@@ -143,30 +143,30 @@ async fn limited_clients_and_the_configuration_are_asked_for_by_parameters() {
 }
 
 #[tokio::test]
-async fn connections_are_listed_by_a_get_and_ended_by_a_post_that_names_some() {
+async fn get_lists_connections_and_post_closes_a_selection() {
     let (fake, guard) = (FakeNode::busy(), Guard::new(None));
-    let asked = async |response: HttpResponse| -> serde_json::Value {
+    let parsed = async |response: HttpResponse| -> serde_json::Value {
         serde_json::from_slice(&body(response).await).unwrap()
     };
     let path = "/api/v1/connections?client=10.0.0.0/8&limit=7&nodes=all";
     let want =
         json!({ "list": { "filter": { "client": "10.0.0.0/8" }, "sort": "bytes", "limit": 7 } });
-    assert_eq!(asked(get(&fake, path)).await, json!({ "asked": want, "everywhere": true }));
+    assert_eq!(parsed(get(&fake, path)).await, json!({ "asked": want, "everywhere": true }));
     assert_eq!(get(&fake, "/api/v1/connections?limit=x").status(), StatusCode::BAD_REQUEST);
 
     let path = "/api/v1/connections/kill";
     assert_eq!(get(&fake, path).status(), StatusCode::METHOD_NOT_ALLOWED);
     let kill = |body: &[u8]| send(&fake, &guard, "POST", path, "", body);
     let want = json!({ "kill": { "rule": "web" } });
-    let killed = asked(kill(br#"{"rule": "web"}"#)).await;
+    let killed = parsed(kill(br#"{"rule": "web"}"#)).await;
     assert_eq!(killed, json!({ "asked": want, "everywhere": false }));
-    for nobody in [&b"{}"[..], b"", b"{\"rules\": \"web\"}"] {
-        assert_eq!(kill(nobody).status(), StatusCode::BAD_REQUEST);
+    for invalid in [&b"{}"[..], b"", b"{\"rules\": \"web\"}"] {
+        assert_eq!(kill(invalid).status(), StatusCode::BAD_REQUEST);
     }
 }
 
 #[tokio::test]
-async fn readiness_tells_its_reasons() {
+async fn readiness_reports_its_reasons() {
     let mut fake = FakeNode::busy();
     assert_eq!(get(&fake, "/readyz").status(), StatusCode::OK);
     fake.not_ready = vec!["draining".into(), "impaired".into()];
@@ -178,12 +178,12 @@ async fn readiness_tells_its_reasons() {
 }
 
 #[test]
-fn an_unknown_path_or_method_is_answered_with_what_there_is() {
+fn unknown_paths_return_404_and_wrong_methods_405() {
     let (fake, guard) = (FakeNode::busy(), Guard::new(None));
     for path in ["/nothing", "/api/v1", "/api/v1/members/", "//"] {
         assert_eq!(get(&fake, path).status(), StatusCode::NOT_FOUND, "{path}");
     }
-    let response = ask(&fake, &guard, "DELETE", "/metrics", "");
+    let response = call(&fake, &guard, "DELETE", "/metrics", "");
     assert_eq!(response.status(), StatusCode::METHOD_NOT_ALLOWED);
     assert_eq!(response.headers()[ALLOW], "GET, HEAD");
     let response = get(&fake, "/api/v1/leave");
@@ -193,32 +193,32 @@ fn an_unknown_path_or_method_is_answered_with_what_there_is() {
 }
 
 #[test]
-fn with_a_token_only_probes_are_answered_without_it() {
+fn only_probes_are_exempt_from_the_token() {
     let (fake, guard) = (FakeNode::busy(), Guard::new(Some("t0ken")));
     for path in ["/livez", "/readyz"] {
-        assert_eq!(ask(&fake, &guard, "GET", path, "").status(), StatusCode::OK, "{path}");
+        assert_eq!(call(&fake, &guard, "GET", path, "").status(), StatusCode::OK, "{path}");
     }
     for path in ["/", "/metrics", "/api/v1/status", "/api/v1/leave", "/nothing"] {
-        let response = ask(&fake, &guard, "POST", path, "");
+        let response = call(&fake, &guard, "POST", path, "");
         assert_eq!(response.status(), StatusCode::UNAUTHORIZED, "{path}");
         assert_eq!(response.headers()[WWW_AUTHENTICATE], r#"Bearer realm="tidegate""#);
-        let response = ask(&fake, &guard, "POST", path, "other");
+        let response = call(&fake, &guard, "POST", path, "other");
         assert_eq!(response.status(), StatusCode::UNAUTHORIZED, "{path}");
     }
-    assert_eq!(ask(&fake, &guard, "GET", "/metrics", "t0ken").status(), StatusCode::OK);
+    assert_eq!(call(&fake, &guard, "GET", "/metrics", "t0ken").status(), StatusCode::OK);
     assert_eq!(fake.left.load(Ordering::Relaxed), 0);
 }
 
 #[test]
 fn leave_reaches_the_node_once() {
     let (fake, guard) = (FakeNode::busy(), Guard::new(None));
-    let response = ask(&fake, &guard, "POST", "/api/v1/leave", "");
+    let response = call(&fake, &guard, "POST", "/api/v1/leave", "");
     assert_eq!(response.status(), StatusCode::ACCEPTED);
     assert_eq!(fake.left.load(Ordering::Relaxed), 1);
 }
 
 #[tokio::test]
-async fn a_command_reaches_the_node_and_its_effect_comes_back() {
+async fn a_command_reaches_the_node_and_returns_its_effect() {
     let (fake, guard) = (FakeNode::busy(), Guard::new(None));
     let path = "/api/v1/backends/drain";
     let sent = send(&fake, &guard, "POST", path, "", br#"{"backend": "10.0.0.7:8081"}"#);
@@ -229,7 +229,7 @@ async fn a_command_reaches_the_node_and_its_effect_comes_back() {
 }
 
 #[tokio::test]
-async fn a_refused_command_comes_back_with_its_reason() {
+async fn a_rejected_command_returns_its_reason() {
     let guard = Guard::new(None);
     for (denied, status) in [
         (CommandError::NotFound("no backend".into()), StatusCode::NOT_FOUND),
@@ -247,7 +247,7 @@ async fn a_refused_command_comes_back_with_its_reason() {
     for path in ["/api/v1/bans/lift", "/api/v1/backends/add"] {
         assert_eq!(get(&fake, path).status(), StatusCode::METHOD_NOT_ALLOWED);
     }
-    let response = ask(&fake, &guard, "DELETE", "/api/v1/bans", "");
+    let response = call(&fake, &guard, "DELETE", "/api/v1/bans", "");
     assert_eq!(response.headers()[ALLOW], "GET, HEAD, POST");
     assert!(fake.commands.lock().is_empty());
 }

@@ -1,4 +1,4 @@
-//! A real listener on port 0 and clients that write bytes by hand.
+//! Tests against a real listener, with clients that write raw HTTP.
 
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
@@ -11,7 +11,7 @@ use super::super::fake::FakeNode;
 use super::*;
 use crate::base::drain::{DrainSignal, drain_signal};
 
-/// Far more than anything here takes.
+/// A generous timeout for every wait.
 const DEADLINE: Duration = Duration::from_secs(20);
 
 struct Running {
@@ -30,7 +30,7 @@ async fn start(plan: ServerPlan) -> Running {
     Running { address, fake, signal, task }
 }
 
-fn usual() -> ServerPlan {
+fn default_plan() -> ServerPlan {
     ServerPlan::new(None)
 }
 
@@ -42,9 +42,9 @@ impl Running {
     /// Sends `request` and reads until the server closes.
     async fn send(&self, request: &[u8]) -> String {
         let mut stream = self.connect().await;
-        // The server may have refused and closed before all was written.
+        // The server may reject the request and close before it is fully written.
         let _ = stream.write_all(request).await;
-        rest(&mut stream).await
+        read_to_end(&mut stream).await
     }
 
     async fn get(&self, path: &str) -> String {
@@ -53,7 +53,7 @@ impl Running {
     }
 }
 
-async fn rest(stream: &mut TcpStream) -> String {
+async fn read_to_end(stream: &mut TcpStream) -> String {
     let mut all = Vec::new();
     // A reset after the response (the server left some input unread) still leaves the response.
     let _ = timeout(DEADLINE, stream.read_to_end(&mut all)).await.expect("the server must close");
@@ -61,8 +61,8 @@ async fn rest(stream: &mut TcpStream) -> String {
 }
 
 #[tokio::test]
-async fn a_plain_request_is_answered() {
-    let node = start(usual()).await;
+async fn serves_a_plaintext_request() {
+    let node = start(default_plan()).await;
     let response = node.get("/api/v1/members").await;
     assert!(response.starts_with("HTTP/1.1 200 OK\r\n"), "{response}");
     assert!(response.contains("content-type: application/json\r\n"), "{response}");
@@ -71,7 +71,7 @@ async fn a_plain_request_is_answered() {
 
 #[tokio::test]
 async fn head_is_get_without_the_body() {
-    let node = start(usual()).await;
+    let node = start(default_plan()).await;
     for path in ["/livez", "/metrics", "/api/v1/status", "/"] {
         let got = node.get(path).await;
         let head = format!("HEAD {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
@@ -87,7 +87,7 @@ async fn head_is_get_without_the_body() {
 
 #[tokio::test]
 async fn two_requests_share_a_connection() {
-    let node = start(usual()).await;
+    let node = start(default_plan()).await;
     let one = "GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n";
     let two = "GET /nothing HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
     let response = node.send(format!("{one}{two}").as_bytes()).await;
@@ -98,8 +98,8 @@ async fn two_requests_share_a_connection() {
 }
 
 #[tokio::test]
-async fn garbage_is_turned_away_and_the_next_is_served() {
-    let node = start(usual()).await;
+async fn malformed_requests_are_rejected_without_affecting_others() {
+    let node = start(default_plan()).await;
     let long = format!("GET / HTTP/1.1\r\nX: {}\r\n\r\n", "a".repeat(64 * 1024));
     let many = format!("GET / HTTP/1.1\r\n{}\r\n", "X: a\r\n".repeat(1_000));
     let tls = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03\x00\xff\xfe";
@@ -118,7 +118,7 @@ async fn garbage_is_turned_away_and_the_next_is_served() {
         let mut stream = node.connect().await;
         let _ = stream.write_all(request).await;
         let _ = stream.shutdown().await;
-        let response = rest(&mut stream).await;
+        let response = read_to_end(&mut stream).await;
         let refused = response.is_empty() || response.starts_with("HTTP/1.1 4");
         assert!(refused, "{:?} got {response}", String::from_utf8_lossy(request));
         assert!(node.get("/livez").await.starts_with("HTTP/1.1 200"));
@@ -126,18 +126,20 @@ async fn garbage_is_turned_away_and_the_next_is_served() {
 }
 
 #[tokio::test]
-async fn a_slow_head_is_cut_at_its_timeout() {
-    let node = start(ServerPlan { header_timeout: Duration::from_millis(200), ..usual() }).await;
+async fn slow_headers_time_out() {
+    let node =
+        start(ServerPlan { header_timeout: Duration::from_millis(200), ..default_plan() }).await;
     let mut slow = node.connect().await;
     slow.write_all(b"GET / HTTP/1.1\r\nHost: loc").await.unwrap();
     let mut silent = node.connect().await;
-    rest(&mut slow).await;
-    rest(&mut silent).await;
+    read_to_end(&mut slow).await;
+    read_to_end(&mut silent).await;
 }
 
 #[tokio::test]
-async fn a_trickle_does_not_push_the_timeout_away() {
-    let node = start(ServerPlan { header_timeout: Duration::from_millis(300), ..usual() }).await;
+async fn trickled_bytes_do_not_extend_the_header_timeout() {
+    let node =
+        start(ServerPlan { header_timeout: Duration::from_millis(300), ..default_plan() }).await;
     let mut stream = node.connect().await;
     let trickle = async {
         while stream.write_all(b"X: y\r\n").await.is_ok() {
@@ -148,8 +150,8 @@ async fn a_trickle_does_not_push_the_timeout_away() {
 }
 
 #[tokio::test]
-async fn a_client_that_never_reads_is_cut_at_its_age() {
-    let node = start(ServerPlan { max_age: Duration::from_millis(300), ..usual() }).await;
+async fn a_client_that_never_reads_is_closed_at_max_age() {
+    let node = start(ServerPlan { max_age: Duration::from_millis(300), ..default_plan() }).await;
     let mut stream = node.connect().await;
     let request = b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n".repeat(200);
     let flood = async { while stream.write_all(&request).await.is_ok() {} };
@@ -157,21 +159,21 @@ async fn a_client_that_never_reads_is_cut_at_its_age() {
 }
 
 #[tokio::test]
-async fn at_the_cap_the_oldest_gives_way_and_a_probe_gets_in() {
-    let node = start(ServerPlan { max_connections: 4, ..usual() }).await;
+async fn the_oldest_connection_is_evicted_at_the_limit() {
+    let node = start(ServerPlan { max_connections: 4, ..default_plan() }).await;
     let mut idle = Vec::new();
     for _ in 0..4 {
         idle.push(node.connect().await);
     }
     assert!(node.get("/livez").await.starts_with("HTTP/1.1 200"));
-    assert_eq!(rest(&mut idle[0]).await, "");
+    assert_eq!(read_to_end(&mut idle[0]).await, "");
     let last = &mut idle[3];
     last.write_all(b"GET /livez HTTP/1.0\r\n\r\n").await.unwrap();
-    assert!(rest(last).await.starts_with("HTTP/1.0 200"));
+    assert!(read_to_end(last).await.starts_with("HTTP/1.0 200"));
 }
 
 #[tokio::test]
-async fn a_token_opens_what_is_closed_without_it() {
+async fn protected_routes_require_the_token() {
     let node = start(ServerPlan::new(Some("t0ken".into()))).await;
     let response = node.get("/metrics").await;
     assert!(response.starts_with("HTTP/1.1 401 "), "{response}");
@@ -183,8 +185,8 @@ async fn a_token_opens_what_is_closed_without_it() {
 }
 
 #[tokio::test]
-async fn leave_is_accepted_from_this_machine_and_not_from_its_browser() {
-    let node = start(usual()).await;
+async fn leave_is_accepted_locally_but_not_cross_origin() {
+    let node = start(default_plan()).await;
     let post = |headers: &str| {
         format!(
             "POST /api/v1/leave HTTP/1.1\r\n{headers}Content-Length: 0\r\nConnection: close\r\n\r\n"
@@ -213,8 +215,8 @@ fn ban(headers: &str, body: &str) -> String {
 }
 
 #[tokio::test]
-async fn a_page_that_a_browser_has_open_bans_nobody() {
-    let node = start(usual()).await;
+async fn a_cross_origin_page_cannot_ban() {
+    let node = start(default_plan()).await;
     let body = r#"{"client": "10.0.0.1"}"#;
     for foreign in [
         "Host: evil.example\r\n",
@@ -237,7 +239,7 @@ async fn a_page_that_a_browser_has_open_bans_nobody() {
 
 #[tokio::test]
 async fn a_body_is_bounded_in_size_and_in_time() {
-    let plan = ServerPlan { header_timeout: Duration::from_millis(300), ..usual() };
+    let plan = ServerPlan { header_timeout: Duration::from_millis(300), ..default_plan() };
     let node = start(plan).await;
     let large = format!("{{\"client\": \"{}\"}}", "1".repeat(5000));
     let response = node.send(ban("Host: localhost\r\n", &large).as_bytes()).await;
@@ -251,21 +253,21 @@ async fn a_body_is_bounded_in_size_and_in_time() {
     let mut slow = node.connect().await;
     let half = ban("Host: localhost\r\n", r#"{"client": "10.0.0.1"}"#);
     slow.write_all(&half.as_bytes()[..half.len() - 5]).await.unwrap();
-    let response = rest(&mut slow).await;
+    let response = read_to_end(&mut slow).await;
     assert!(response.starts_with("HTTP/1.1 408 "), "{response}");
     assert!(node.fake.commands.lock().is_empty());
 }
 
 #[tokio::test]
-async fn a_draining_node_still_answers_and_ends_when_it_is_over() {
-    let node = start(usual()).await;
+async fn a_draining_node_responds_until_the_drain_is_over() {
+    let node = start(default_plan()).await;
     node.signal.advance(Draining::Started);
     assert!(node.get("/readyz").await.starts_with("HTTP/1.1 200"));
     let mut idle = node.connect().await;
     let address = node.address;
     node.signal.advance(Draining::Over);
     timeout(DEADLINE, node.task).await.expect("serve must return").unwrap();
-    assert_eq!(rest(&mut idle).await, "");
+    assert_eq!(read_to_end(&mut idle).await, "");
     assert!(TcpStream::connect(address).await.is_err());
 }
 
@@ -280,7 +282,7 @@ fn spare_descriptors_are_released_and_refilled() {
 }
 
 #[tokio::test]
-async fn whoever_may_only_probe_hears_ready_or_not_and_nothing_else() {
+async fn the_readiness_listener_reveals_only_readiness() {
     for (fake, status, word) in [
         (FakeNode::busy(), "200 OK", "ready\n"),
         (
@@ -295,13 +297,13 @@ async fn whoever_may_only_probe_hears_ready_or_not_and_nothing_else() {
         let fake = Arc::new(fake);
         let task = tokio::spawn(serve_readiness(listener, Arc::clone(&fake) as _, drain));
         let node = Running { address, fake, signal, task };
-        // One that only connects, and one that ends its half at once.
+        // A client that connects without sending anything must not affect the others.
         drop(node.connect().await);
         for (request, version, body) in [
             ("GET /readyz HTTP/1.1\r\nHost: lb\r\n\r\n", "1.1", word),
             ("HEAD / HTTP/1.1\r\nHost: lb\r\n\r\n", "1.1", ""),
             ("GET /api/v1/status HTTP/1.0\r\n\r\n", "1.0", word),
-            // HAProxy's own.
+            // HAProxy's default health check.
             ("OPTIONS / HTTP/1.0\r\n\r\n", "1.0", word),
             ("POST /api/v1/leave HTTP/1.1\r\nHost: lb\r\nContent-Length: 0\r\n\r\n", "1.1", word),
         ] {

@@ -1,5 +1,5 @@
-//! TLS of the admin listener. Programs on the node's own machine may do without: commands and probes
-//! there go on as before when a certificate comes.
+//! TLS for the admin listener. Loopback clients may still use plaintext, so local commands and
+//! probes keep working when a certificate is added.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,26 +11,26 @@ use tokio::time::timeout;
 
 use crate::net::tls::{Certificate, ServedPlan, SetupError, TerminatePlan, Terminator, TlsVersion};
 
-/// Whether the client begins with a TLS record; `None`: it says nothing in time, or is gone.
-pub(super) async fn begins_with_tls(stream: &TcpStream, patience: Duration) -> Option<bool> {
+/// Whether the client starts with a TLS record; `None` if it times out or disconnects.
+pub(super) async fn begins_with_tls(stream: &TcpStream, header_timeout: Duration) -> Option<bool> {
     const HANDSHAKE: u8 = 22;
     let mut first = [0];
-    match timeout(patience, stream.peek(&mut first)).await {
+    match timeout(header_timeout, stream.peek(&mut first)).await {
         Ok(Ok(1)) => Some(first[0] == HANDSHAKE),
         _ => None,
     }
 }
 
-/// What the last certificate was made into.
+/// Caches the terminator for the most recent certificate.
 #[derive(Default)]
-pub(super) struct Terminators(Mutex<Option<(Arc<Certificate>, Arc<Terminator>)>>);
+pub(super) struct TerminatorCache(Mutex<Option<(Arc<Certificate>, Arc<Terminator>)>>);
 
-impl Terminators {
-    /// The one that shows `certificate`: another one when it was renewed.
-    pub(super) fn of(&self, certificate: Arc<Certificate>) -> Result<Arc<Terminator>, SetupError> {
+impl TerminatorCache {
+    /// Returns the terminator for `certificate`, and builds a new one after a renewal.
+    pub(super) fn get(&self, certificate: Arc<Certificate>) -> Result<Arc<Terminator>, SetupError> {
         let mut last = self.0.lock();
-        if let Some((shown, terminator)) = &*last
-            && Arc::ptr_eq(shown, &certificate)
+        if let Some((cached, terminator)) = &*last
+            && Arc::ptr_eq(cached, &certificate)
         {
             return Ok(Arc::clone(terminator));
         }

@@ -1,4 +1,4 @@
-//! Backends, with the requests that they got.
+//! Backends and their HTTP requests.
 
 use super::layout::{Table, Width};
 use super::requests::requests;
@@ -56,14 +56,14 @@ pub fn backends(view: &Backends, width: Width) -> String {
         ]);
     }
     let mut text = table.render(width);
-    let asked = view.backends.iter().filter_map(|backend| {
+    let with_requests = view.backends.iter().filter_map(|backend| {
         let requests = backend.requests.as_ref().filter(|requests| requests.requests > 0)?;
         Some((vec![backend.rule.clone(), backend.address.clone()], requests))
     });
-    let mut asked = asked.peekable();
-    if asked.peek().is_some() {
+    let mut with_requests = with_requests.peekable();
+    if with_requests.peek().is_some() {
         text.push('\n');
-        text.push_str(&requests(&["RULE", "ADDRESS"], asked, width));
+        text.push_str(&requests(&["RULE", "ADDRESS"], with_requests, width));
     }
     text
 }
@@ -73,17 +73,17 @@ fn since(backend: &Backend) -> Option<f64> {
     if let Some(open) = backend.circuit.as_ref().and_then(|circuit| circuit.open_s) {
         return Some(open);
     }
-    backend.found_for(&backend.state)
+    backend.time_in_state(&backend.state)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::api_types::{Circuit, Latency, Opinion, Requests};
+    use crate::admin::api_types::{CheckResult, Circuit, Latency, Requests};
     use crate::admin::fake::FakeNode;
 
     #[test]
-    fn backends_stand_in_columns() {
+    fn renders_backends() {
         let want = "\
 RULE  ADDRESS        STATE   FOR  WEIGHT  ACTIVE  CLUSTER  TOTAL  FAILED  VOTES   LAST CHECK
 web   10.0.0.7:8081  up     2m5s       1       7       21    600       0  2/2 up  connected
@@ -93,26 +93,31 @@ web   10.0.0.8:8081  down   2m5s       1       0        0    600       4  1/2 up
     }
 
     #[test]
-    fn a_backend_is_in_its_state_for_as_long_as_most_nodes_say() {
+    fn time_in_state_follows_the_majority_of_nodes() {
         const DAYS: f64 = 864_000.0;
         for (what, state, opinions, wanted) in [
             (
-                "a second outage, of which one missed the end of the first",
+                "one node missed the recovery between two outages",
                 "down",
                 &[(10.0, 4), (11.0, 4), (400.0, 2)][..],
                 11.0,
             ),
-            ("one has been cut off from it for an hour", "down", &[(10.0, 2), (3600.0, 2)], 10.0),
-            ("two nodes have started anew", "up", &[(300.0, 1), (240.0, 1), (DAYS, 2)], DAYS),
-            ("one was cut off from it a minute ago", "up", &[(60.0, 3), (DAYS, 1)], DAYS),
-            ("the same among three", "up", &[(60.0, 3), (DAYS, 1), (DAYS + 1.0, 1)], DAYS + 1.0),
-            ("all start anew", "up", &[(60.0, 1), (50.0, 1)], 60.0),
+            ("one node has been partitioned for an hour", "down", &[(10.0, 2), (3600.0, 2)], 10.0),
+            ("two nodes restarted", "up", &[(300.0, 1), (240.0, 1), (DAYS, 2)], DAYS),
+            ("one node was partitioned a minute ago", "up", &[(60.0, 3), (DAYS, 1)], DAYS),
+            (
+                "the same with three nodes",
+                "up",
+                &[(60.0, 3), (DAYS, 1), (DAYS + 1.0, 1)],
+                DAYS + 1.0,
+            ),
+            ("all nodes restarted", "up", &[(60.0, 1), (50.0, 1)], 60.0),
         ] {
             let mut backend = FakeNode::busy().backends.backends.remove(0);
             let opinion = |(node, (since_s, seq)): (u64, &(f64, u64))| {
                 let (verdict, latency_ms) = (state.to_owned(), None);
                 let opinion =
-                    Opinion { verdict, since_s: *since_s, streak: 3, latency_ms, seq: *seq };
+                    CheckResult { verdict, since_s: *since_s, streak: 3, latency_ms, seq: *seq };
                 (format!("n{node}"), opinion)
             };
             backend.opinions = (1..).zip(opinions).map(opinion).collect();
@@ -122,7 +127,7 @@ web   10.0.0.8:8081  down   2m5s       1       0        0    600       4  1/2 up
     }
 
     #[test]
-    fn an_open_circuit_says_why_and_for_how_long() {
+    fn an_open_circuit_shows_its_reason_and_duration() {
         let mut view = FakeNode::busy().backends;
         view.backends[1].state = "ejected".into();
         view.backends[1].circuit = Some(Circuit {
@@ -137,7 +142,7 @@ web   10.0.0.8:8081  down   2m5s       1       0        0    600       4  1/2 up
     }
 
     #[test]
-    fn what_backends_made_of_requests_stands_below_them() {
+    fn renders_request_counters_below_the_backends() {
         let mut view = FakeNode::busy().backends;
         assert!(!backends(&view, None).contains("REQUESTS"));
         let latency_ms = Latency { p50: Some(1.25), p99: Some(20.0) };
@@ -156,7 +161,7 @@ web   {address}      1200       3  1.2 ms  20.0 ms
     }
 
     #[test]
-    fn a_narrow_terminal_cuts_remarks_and_never_addresses_or_names() {
+    fn a_narrow_terminal_truncates_only_descriptions() {
         let mut fake = FakeNode::busy();
         let [rule, name] =
             ["a-rule-with-quite-a-long-name", "backend-with-a-name.of.some.internal.zone:8081"];
@@ -166,9 +171,9 @@ web   {address}      1200       3  1.2 ms  20.0 ms
         }
         let full = format!("{rule}  10.0.0.7:8081 ({name})  up");
         let widest = |text: &str| text.lines().map(|line| line.chars().count()).max();
-        let whole = backends(&fake.backends, None);
-        assert!(whole.contains(&full) && !whole.contains('…'), "{whole}");
-        assert_eq!(backends(&fake.backends, widest(&whole)), whole);
+        let untruncated = backends(&fake.backends, None);
+        assert!(untruncated.contains(&full) && !untruncated.contains('…'), "{untruncated}");
+        assert_eq!(backends(&fake.backends, widest(&untruncated)), untruncated);
         let shown = backends(&fake.backends, Some(200));
         assert!(shown.contains(&full) && shown.contains("connection refused, connec"), "{shown}");
         assert_eq!(widest(&shown), Some(200));

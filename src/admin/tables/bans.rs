@@ -28,7 +28,7 @@ mod tests {
     use crate::admin::fake::FakeNode;
 
     #[test]
-    fn bans_stand_in_columns() {
+    fn renders_bans() {
         let want = "\
 CLIENT              LEFT  CUT  BY  SINCE
 203.0.113.7        9m50s  yes  n2  2026-01-02T03:04:05Z

@@ -5,7 +5,7 @@ use crate::admin::api_types::{FromNodes, NodeMissing};
 use crate::admin::connections::{Connection, ConnectionQuery, Connections, Killed};
 use crate::admin::humanize;
 
-/// The first connections of all nodes that were asked, and what could not be told.
+/// The top connections of all queried nodes, followed by notes on incomplete results.
 pub fn connections(view: &FromNodes<Connections>, query: &ConnectionQuery, width: Width) -> String {
     let mut rows: Vec<(&str, &Connection)> = view
         .nodes
@@ -13,7 +13,7 @@ pub fn connections(view: &FromNodes<Connections>, query: &ConnectionQuery, width
         .flat_map(|node| node.answer.connections.iter().map(|one| (node.node.as_str(), one)))
         .collect();
     rows.sort_by(|(_, one), (_, other)| {
-        query.sort.shown_key(other).total_cmp(&query.sort.shown_key(one))
+        query.sort.sort_key(other).total_cmp(&query.sort.sort_key(one))
     });
     rows.truncate(query.limit);
     let total: u64 = view.nodes.iter().map(|node| node.answer.total).sum();
@@ -26,7 +26,7 @@ pub fn connections(view: &FromNodes<Connections>, query: &ConnectionQuery, width
         };
     }
     let unasked = view.nodes.iter().map(|node| (node.node.as_str(), node.answer.unasked));
-    text + &not_asked(unasked, &view.missing)
+    text + &incomplete_results(unasked, &view.missing)
 }
 
 fn table(rows: &[(&str, &Connection)], width: Width) -> String {
@@ -43,7 +43,7 @@ fn table(rows: &[(&str, &Connection)], width: Width) -> String {
         ">DOWNLOAD",
         "~TLS",
     ];
-    // Of the node that was asked alone.
+    // Node names are empty if only one node was queried.
     let named = rows.iter().any(|(node, _)| !node.is_empty());
     if named {
         header.insert(0, "NODE");
@@ -89,19 +89,19 @@ pub fn killed(view: &FromNodes<Killed>) -> String {
         1 => "1 connection was closed".to_owned(),
         many => format!("{many} connections were closed"),
     };
-    // Not to be read as an answer for all.
+    // Name the nodes, so that a partial result is not mistaken for a complete one.
     if !view.missing.is_empty() && !view.nodes.is_empty() {
         let nodes: Vec<&str> = view.nodes.iter().map(|node| &*node.node).collect();
         text += &truncate(&format!(" on {}", nodes.join(", ")), usize::MAX);
     }
     text.push('\n');
     let unasked = view.nodes.iter().map(|node| (node.node.as_str(), node.answer.unasked));
-    text += &not_asked(unasked, &view.missing);
+    text += &incomplete_results(unasked, &view.missing);
     text
 }
 
-/// A line for each node that has not answered for all of its connections.
-fn not_asked<'a>(
+/// One line for each node whose result is incomplete or missing.
+fn incomplete_results<'a>(
     unasked: impl Iterator<Item = (&'a str, u64)>,
     missing: &'a [NodeMissing],
 ) -> String {
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn connections_of_all_nodes_stand_in_one_order() {
+    fn connections_are_sorted_across_nodes() {
         let one = node("n1", 2, vec![connection("a", 5 << 20), connection("b", 10)]);
         let two = node("n2", 1, vec![connection("c", 1 << 20)]);
         let view = FromNodes { nodes: vec![one, two], missing: Vec::new() };
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_asked_is_told() {
+    fn incomplete_results_are_reported() {
         let mut busy = node("n1", 0, Vec::new());
         busy.answer.unasked = 12;
         let missing = vec![NodeMissing { node: "n2".into(), why: "is\nasleep".into() }];

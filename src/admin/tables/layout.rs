@@ -2,17 +2,16 @@
 
 use crate::base::text::masked;
 
-/// Characters of a terminal's line, which remarks are cut to fit into; `None`: nothing is cut, for
-/// programs read it.
+/// The terminal width in characters. `None` disables truncation, for output that is piped.
 pub type Width = Option<usize>;
 
-/// Two blanks between columns.
+/// Spaces between columns.
 const GAP: usize = 2;
-/// No column is cut below this width.
+/// No column is truncated below this width.
 const MIN_COLUMN: usize = 8;
 
-/// A header and rows of the same number of cells. `>` before a header's name aligns its column
-/// right; with `~` it is a remark, whose end may be cut off.
+/// A header and rows with the same number of cells. A `>` before a column name right-aligns the
+/// column, and a `~` allows it to be truncated.
 pub(super) struct Table {
     header: Vec<&'static str>,
     pub(super) rows: Vec<Vec<String>>,
@@ -33,9 +32,10 @@ impl Table {
             }
         }
         let gaps = GAP * widths.len().saturating_sub(1);
-        let remarks = || self.header.iter().map(|name| name.starts_with('~'));
+        let truncatable = || self.header.iter().map(|name| name.starts_with('~'));
         while width.is_some_and(|width| widths.iter().sum::<usize>() + gaps > width) {
-            let cut = widths.iter_mut().zip(remarks()).filter(|(_, remark)| *remark);
+            let cut =
+                widths.iter_mut().zip(truncatable()).filter(|(_, can_truncate)| *can_truncate);
             match cut.map(|(width, _)| width).max() {
                 Some(widest) if *widest > MIN_COLUMN => *widest -= 1,
                 _ => break,
@@ -66,16 +66,16 @@ impl Table {
     }
 }
 
-/// At most `width` characters. Text from the network (names) must not control the terminal or turn a
-/// line around, so signs that do are shown as `?`.
+/// Truncates `cell` to `width` characters. Control and bidirectional formatting characters become
+/// `?`, so that untrusted text cannot manipulate the terminal.
 pub(super) fn truncate(cell: &str, width: usize) -> String {
     let cell = masked(cell);
     if cell.chars().count() <= width {
         return cell;
     }
-    let mut short: String = cell.chars().take(width.saturating_sub(1)).collect();
-    short.push('…');
-    short
+    let mut truncated: String = cell.chars().take(width.saturating_sub(1)).collect();
+    truncated.push('…');
+    truncated
 }
 
 /// `name  value` lines with aligned values.
@@ -94,7 +94,7 @@ impl Lines {
     }
 }
 
-/// As much of a configuration's digest as tells two apart.
+/// The prefix of a configuration digest that is displayed.
 pub(super) fn digest(full: &str) -> &str {
     full.get(..8).unwrap_or(full)
 }

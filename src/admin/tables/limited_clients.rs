@@ -12,9 +12,9 @@ pub fn limited_clients(view: &LimitedClients, width: Width) -> String {
         table(view).render(width)
     };
     if view.left_out > 0 {
-        let least = if view.or_more { "at least " } else { "" };
+        let qualifier = if view.or_more { "at least " } else { "" };
         text += &format!(
-            "{least}{} more clients; raise `--top` or filter with `--rule`\n",
+            "{qualifier}{} more clients; raise `--top` or filter with `--rule`\n",
             view.left_out
         );
     }
@@ -46,8 +46,8 @@ fn table(view: &LimitedClients) -> Table {
     ];
     let mut table = Table::new(&header);
     for client in &view.clients {
-        let refuses = !is_paced(client);
-        let count = |count| if refuses { humanize::count(count) } else { "throttled".to_owned() };
+        let rejects = !is_throttled(client);
+        let count = |count| if rejects { humanize::count(count) } else { "throttled".to_owned() };
         table.rows.push(vec![
             client.limit.clone(),
             if client.shadow {
@@ -58,7 +58,7 @@ fn table(view: &LimitedClients) -> Table {
             client.client.clone(),
             client.by.clone(),
             count(client.refused_10s),
-            if refuses { humanize::count(client.refused_5m) } else { "-".to_owned() },
+            if rejects { humanize::count(client.refused_5m) } else { "-".to_owned() },
             client.asked.map_or("-".to_owned(), |asked| humanize::rate(asked.round())),
             allowed(client),
             nodes(client),
@@ -67,24 +67,24 @@ fn table(view: &LimitedClients) -> Table {
     table
 }
 
-/// Whether the limit slows its clients down, and refuses none.
-fn is_paced(client: &LimitedClient) -> bool {
+/// Whether the limit throttles clients instead of rejecting them.
+fn is_throttled(client: &LimitedClient) -> bool {
     ["upload", "download"].contains(&&*client.counts)
 }
 
 fn allowed(client: &LimitedClient) -> String {
-    let most = match &*client.counts {
+    let quota = match &*client.counts {
         "upload" | "download" => format!("{}/s", humanize::bytes(client.allowed as u64)),
         counts if counts.ends_with(" at once") => humanize::rate(client.allowed),
         _ => humanize::limit(&client.allowed_text, client.allowed),
     };
     let together = if client.shared { ", shared" } else { "" };
-    // Where each node counts for itself, a client of several has that of each.
+    // A per-node limit gives the client a separate quota on each node.
     let each = if client.scope == "node" && client.nodes.len() > 1 { " per node" } else { "" };
-    format!("{most}{together}{each}")
+    format!("{quota}{together}{each}")
 }
 
-/// The nodes with how many each refused, the busiest first.
+/// The nodes and their rejection counts, highest first.
 fn nodes(client: &LimitedClient) -> String {
     let mut nodes: Vec<_> = client.nodes.iter().collect();
     nodes.sort_by(|a, b| b.1.cmp(a.1));
@@ -103,7 +103,7 @@ mod tests {
     use crate::admin::limited_clients::LimitRefusals;
 
     #[test]
-    fn a_client_stands_in_one_line_with_its_nodes_and_what_is_not_known_is_said() {
+    fn renders_clients_and_notes_on_incomplete_results() {
         let client = LimitedClient {
             limit: "web".into(),
             counts: "connections".into(),

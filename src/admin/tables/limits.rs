@@ -63,7 +63,7 @@ mod tests {
     use crate::admin::fake::FakeNode;
 
     #[test]
-    fn limits_stand_in_columns() {
+    fn renders_limits() {
         let want = "\
 this node only (n1); use --all-nodes for the whole cluster
 RULE  COUNTS       SCOPE    ALGORITHM     RATE            BURST  ADMITTED  REJECTED  ELSEWHERE  KEYS

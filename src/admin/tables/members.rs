@@ -13,7 +13,7 @@ pub fn members(view: &Members, width: Width) -> String {
     }
     let own = view.members.iter().find(|member| member.own).map(|own| own.config_digest.as_str());
     let mut header = vec!["", "NAME", "ADDRESS", "STATE", ">FOR", ">RTT ms", "VERSION", "CONFIG"];
-    // In a plaintext cluster no node has any.
+    // Omit the column if no node has keys.
     let keys = view.members.iter().any(|member| !member.keys.is_empty());
     if keys {
         header.push("KEYS");
@@ -57,8 +57,8 @@ mod tests {
     use crate::admin::fake::FakeNode;
 
     #[test]
-    fn members_stand_in_columns() {
-        // A line that is continued with a backslash would lose its leading blanks.
+    fn renders_members() {
+        // A backslash continuation would strip the leading spaces.
         let want = [
             "   NAME  ADDRESS        STATE     FOR  RTT ms  VERSION  CONFIG",
             "*  n1    10.0.0.1:9090  alive    1h2m       -  0.1.0    ab12cd34",
@@ -73,12 +73,12 @@ mod tests {
         assert_eq!(
             members(&view, None).matches("differs").count(),
             1,
-            "what has gone does not drift"
+            "a failed node does not drift"
         );
         assert!(members(&Members::default(), None).contains("alone"));
-        let mut sealed = FakeNode::busy().members;
-        (sealed.members[0].keys, sealed.members[1].keys) = (vec![2, 1], vec![1]);
-        let ends: Vec<String> = members(&sealed, None)
+        let mut encrypted = FakeNode::busy().members;
+        (encrypted.members[0].keys, encrypted.members[1].keys) = (vec![2, 1], vec![1]);
+        let ends: Vec<String> = members(&encrypted, None)
             .lines()
             .map(|line| line.rsplit("  ").next().unwrap_or_default().to_owned())
             .collect();
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_cannot_steer_the_terminal() {
+    fn control_characters_in_names_are_masked() {
         let mut fake = FakeNode::busy();
         fake.members.members[1].name = "n2\x1b[2J\r\n\u{202e}".into();
         assert!(!members(&fake.members, None).contains(['\x1b', '\r', '\u{202e}']));

@@ -1,4 +1,4 @@
-//! What a reload did.
+//! The result of a reload.
 
 use std::time::Duration;
 
@@ -7,15 +7,15 @@ use humantime::parse_rfc3339;
 use super::layout::{digest, truncate};
 use crate::admin::api_types::ConfigStatus;
 
-/// Rules that `status` names of those that a reload changed; the JSON has them all.
-const MOST_CHANGES: usize = 20;
-/// From a change to a reload that nobody would take for another one's.
-const JUST: Duration = Duration::from_secs(10);
+/// Maximum number of changed rules to list. The JSON output has all of them.
+const MAX_CHANGES: usize = 20;
+/// A change that was applied this recently may be the one that the user is trying to reload.
+const RECENT_CHANGE: Duration = Duration::from_secs(10);
 
-/// `tidegate reload`, when the configuration was taken: what changed, and what waits for a restart.
+/// The output of a successful `tidegate reload`: the changes, and the keys that require a restart.
 pub fn reloaded(config: &ConfigStatus) -> String {
     let mut text = format!("the configuration is valid and in use: {}\n", digest(&config.digest));
-    // A node sees a changed file by itself, and may have been quicker than the command.
+    // The file watcher may have applied the change before the command ran.
     let changes = changes(config);
     if config.unchanged && !config.noticed {
         text += "nothing has changed\n";
@@ -27,7 +27,7 @@ pub fn reloaded(config: &ConfigStatus) -> String {
         // Older versions do not name every change.
         text += "the changed configuration was applied\n";
     } else {
-        let mut rules = config.changed_rules.iter().take(MOST_CHANGES);
+        let mut rules = config.changed_rules.iter().take(MAX_CHANGES);
         for change in &changes {
             text += &format!("last change: {}\n", truncate(change, usize::MAX));
             let detailed = rules.next().filter(|rule| rule.paths != rule.keys);
@@ -43,22 +43,21 @@ pub fn reloaded(config: &ConfigStatus) -> String {
     text
 }
 
-/// Whether what runs is so new that who asks now may have written it, and another one's reload was
-/// quicker.
+/// Whether another reload applied a change just before this one.
 fn just_changed(config: &ConfigStatus) -> bool {
     let [loaded, read] = [&config.loaded_at, &config.read_at].map(|at| parse_rfc3339(at));
     let between = loaded.ok().zip(read.ok()).and_then(|(at, read)| read.duration_since(at).ok());
-    between.is_some_and(|between| between < JUST)
+    between.is_some_and(|between| between < RECENT_CHANGE)
 }
 
-/// What the last reload did: a line for each rule, and one for all other keys.
+/// The changes of the last reload: one line per rule, and one for all other keys.
 pub(super) fn changes(config: &ConfigStatus) -> Vec<String> {
     let rules = &config.changed_rules;
-    let more = rules.len().checked_sub(MOST_CHANGES).filter(|more| *more > 0);
+    let more = rules.len().checked_sub(MAX_CHANGES).filter(|more| *more > 0);
     let more = more.map(|more| format!("{more} more rules"));
     let keys = Some(config.changed_keys.join(", ")).filter(|keys| !keys.is_empty());
     let keys = keys.map(|keys| format!("{keys} changed"));
-    rules.iter().take(MOST_CHANGES).map(ToString::to_string).chain(more).chain(keys).collect()
+    rules.iter().take(MAX_CHANGES).map(ToString::to_string).chain(more).chain(keys).collect()
 }
 
 #[cfg(test)]
@@ -85,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn who_asks_just_after_another_hears_what_that_reload_did() {
+    fn reports_changes_applied_by_a_recent_reload() {
         let mut config = ConfigStatus {
             ok: true,
             unchanged: true,

@@ -1,10 +1,10 @@
-//! What rules, routes and backends have below their tables.
+//! The table of HTTP requests that follows the tables of rules and backends.
 
 use super::layout::{Table, Width};
 use crate::admin::api_types::Requests;
 use crate::admin::humanize;
 
-/// Requests, errors and latency, each line behind its `names`.
+/// Renders requests, errors and latency. `names` are the headings of the leading columns.
 pub(super) fn requests<'a>(
     names: &[&'static str],
     lines: impl Iterator<Item = (Vec<String>, &'a Requests)>,

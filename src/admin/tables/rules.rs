@@ -97,7 +97,7 @@ mod tests {
     use crate::admin::fake::FakeNode;
 
     #[test]
-    fn rules_stand_in_columns() {
+    fn renders_rules() {
         let want = "\
 this node only (n1); use --all-nodes for the whole cluster
 RULE  LISTEN                   BALANCE               ACTIVE  CONNECTIONS    UPLOAD  DOWNLOAD  BACKENDS
@@ -107,7 +107,7 @@ web   0.0.0.0:8080, [::]:8080  weighted_round_robin       7         1200  10.0 M
     }
 
     #[test]
-    fn requests_stand_below_the_rules_that_read_them() {
+    fn renders_routes_below_http_rules() {
         let mut view = FakeNode::busy().rules;
         let latency_ms = Latency { p50: Some(1.25), p99: None };
         let requests = Requests { requests: 1_200, errors: 3, latency_ms, ..Requests::default() };

@@ -1,11 +1,11 @@
-//! The state of one node, a value a line.
+//! The status of one node.
 
 use super::layout::{Lines, digest};
 use super::reload::changes;
 use crate::admin::api_types::{BackendOverride, Status, Unserved};
 use crate::admin::humanize;
 
-/// `tidegate status`: one value a line.
+/// `tidegate status`: one value per line.
 pub fn status(view: &Status) -> String {
     let mut lines = Lines::default();
     lines.add("node", &view.node);
@@ -48,9 +48,9 @@ pub fn status(view: &Status) -> String {
             ),
         );
     }
-    for (at, change) in changes(&view.config).iter().enumerate() {
+    for (index, change) in changes(&view.config).iter().enumerate() {
         let name = if view.config.unchanged { "last change" } else { "last reload" };
-        lines.add(if at == 0 { name } else { "" }, change);
+        lines.add(if index == 0 { name } else { "" }, change);
     }
     if !view.config.waits_for_restart.is_empty() {
         let keys = view.config.waits_for_restart.join(", ");
@@ -73,17 +73,17 @@ pub fn status(view: &Status) -> String {
     if view.bans > 0 {
         lines.add("bans", &view.bans.to_string());
     }
-    for (at, act) in view.overlay.iter().enumerate() {
-        lines.add(if at == 0 { "overrides" } else { "" }, &overlay(act));
+    for (index, act) in view.overlay.iter().enumerate() {
+        lines.add(if index == 0 { "overrides" } else { "" }, &overlay(act));
     }
-    if let Some(sealing) = view.tickets.sealing_s {
+    if let Some(age) = view.tickets.sealing_s {
         let shared =
             if view.tickets.shared { "shared over encrypted gossip" } else { "local to this node" };
-        let (known, sealing) = (view.tickets.secrets, humanize::seconds(sealing));
+        let (known, age) = (view.tickets.secrets, humanize::seconds(age));
         let noun = if known == 1 { "secret" } else { "secrets" };
         lines.add(
             "tickets",
-            &format!("{known} {noun}, {shared}; the current one has been in use for {sealing}"),
+            &format!("{known} {noun}, {shared}; the current one has been in use for {age}"),
         );
     }
     match &view.gossip {
@@ -94,9 +94,9 @@ pub fn status(view: &Status) -> String {
                 failed => format!(", {failed} FAILED: see `tidegate members`"),
             };
             lines.add("gossip", &format!("{}, {} alive{failed}", gossip.address, gossip.alive));
-            let sealed = if gossip.authenticated { "yes" } else { "NO" };
+            let authenticated = if gossip.authenticated { "yes" } else { "NO" };
             let advice = if gossip.advice.is_empty() { "" } else { ": " };
-            lines.add("authenticated", &format!("{sealed}{advice}{}", gossip.advice));
+            lines.add("authenticated", &format!("{authenticated}{advice}{}", gossip.advice));
             if let Some(fault) = &gossip.fault {
                 lines.add("join rejected", fault);
             }
@@ -118,7 +118,7 @@ pub fn status(view: &Status) -> String {
     lines.render()
 }
 
-/// An override of a backend, in a line.
+/// Describes a backend override in one line.
 fn overlay(change: &BackendOverride) -> String {
     let weight = change.weight.map(|weight| format!(" {weight}")).unwrap_or_default();
     let idle = change.idle.as_ref().map(|idle| format!("; has no effect: {idle}"));
@@ -140,7 +140,7 @@ mod tests {
     use crate::admin::fake::FakeNode;
 
     #[test]
-    fn an_override_without_effect_says_why() {
+    fn an_ineffective_override_shows_the_reason() {
         let mut act = FakeNode::busy().status.overlay[0].clone();
         (act.act, act.weight) = ("weight".into(), Some(3));
         act.idle = Some("no rule of this name here".into());
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_status_shows_what_is_wrong() {
+    fn status_shows_problems() {
         let mut view = FakeNode::busy().status;
         view.ready = false;
         view.not_ready = vec!["draining".into()];
@@ -198,7 +198,7 @@ state          /var/lib/tidegate, NOT WRITTEN: no space left
     }
 
     #[test]
-    fn a_status_shows_what_a_reload_did_and_who_is_refused() {
+    fn status_shows_reload_changes_and_rules_without_backends() {
         let mut view = FakeNode::busy().status;
         let change = |rule: &str, change: &str, keys: &[&str]| RuleChange {
             rule: rule.into(),

@@ -1,4 +1,4 @@
-//! Backends of every rule and route, and what the nodes think of them.
+//! The backends of every rule and route, with each node's health check results.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,30 +14,30 @@ use crate::upstream::{BackendState, BackendStatus, CircuitStatus, Pool};
 
 pub(super) fn view(node: &Node) -> api_types::Backends {
     let snapshot = node.snapshot.current();
-    let of_pool = |(pool, reads_requests): (&Arc<Pool>, bool)| {
-        // That of a route has the route's full name.
+    let pool_backends = |(pool, is_http): (&Arc<Pool>, bool)| {
+        // A route's pool is named `rule/route`.
         let name = pool.plan().rule.to_string();
         let backends = pool.snapshot().backends.into_iter();
-        let shown = move |of| backend(node, (&name, reads_requests), of);
+        let shown = move |of| backend(node, (&name, is_http), of);
         backends.map(shown).collect::<Vec<_>>()
     };
     let pools = snapshot.rules.iter().flat_map(|rule| {
         let pools = rule.pools().chain(rule.authorities());
         pools.map(|pool| (pool, rule.http.is_some()))
     });
-    api_types::Backends { backends: pools.flat_map(of_pool).collect() }
+    api_types::Backends { backends: pools.flat_map(pool_backends).collect() }
 }
 
 fn backend(
     node: &Node,
-    (rule, reads_requests): (&str, bool),
+    (rule, is_http): (&str, bool),
     backend: BackendStatus,
 ) -> api_types::Backend {
     let now = time::now();
     let mut opinions = BTreeMap::new();
     for vote in &backend.votes {
         let mut name = vote.observer.to_string();
-        // Each node counts, and several may have the same name.
+        // Nodes can share a name, so add the node ID to keep their results apart.
         if vote.observer == node.name || opinions.contains_key(&name) {
             name = format!("{name} ({})", vote.node);
         }
@@ -59,7 +59,7 @@ fn backend(
         rule: rule.to_owned(),
         address: backend.address.map_or_else(|| name.clone(), |address| address.to_string()),
         name,
-        state: state_word(backend.state).to_owned(),
+        state: state_label(backend.state).to_owned(),
         weight: backend.weight,
         backup: backend.backup,
         active: backend.active.into(),
@@ -67,7 +67,7 @@ fn backend(
         limit: backend.limit,
         connections: backend.connections,
         connect_failures: backend.connect_failures,
-        requests: reads_requests.then(|| requests::view(&backend.requests)),
+        requests: is_http.then(|| requests::view(&backend.requests)),
         last_check,
         votes,
         opinions,
@@ -89,8 +89,8 @@ fn circuit(circuit: CircuitStatus, now: Instant) -> api_types::Circuit {
     }
 }
 
-fn opinion(report: &HealthReport, now: Instant) -> api_types::Opinion {
-    api_types::Opinion {
+fn opinion(report: &HealthReport, now: Instant) -> api_types::CheckResult {
+    api_types::CheckResult {
         verdict: report.verdict.label().to_owned(),
         since_s: now.saturating_duration_since(report.since).as_secs_f64(),
         streak: report.streak,
@@ -99,8 +99,8 @@ fn opinion(report: &HealthReport, now: Instant) -> api_types::Opinion {
     }
 }
 
-/// One of the four states that the API has: a backend without a result yet counts as down.
-fn state_word(state: BackendState) -> &'static str {
+/// The API has no `unchecked` state, so a backend counts as down until its first check.
+fn state_label(state: BackendState) -> &'static str {
     match state {
         BackendState::Unchecked => BackendState::Down.label(),
         known => known.label(),

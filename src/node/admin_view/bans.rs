@@ -1,4 +1,4 @@
-//! Bans in force.
+//! Active bans.
 
 use std::time::Instant;
 
@@ -19,7 +19,7 @@ fn ban(ban: BanEntry) -> api_types::Ban {
     api_types::Ban {
         client: format_client(ban.client),
         left_s,
-        // Whole, as it comes out a little different each time.
+        // Round, because the computed time varies slightly between requests.
         expires_s: left_s.map(|left| (now + left).round()),
         cut: ban.cut,
         by: ban.by,

@@ -1,4 +1,4 @@
-//! Rate limits: on connections, and on requests.
+//! Connection and request rate limits.
 
 use crate::admin::api_types;
 use crate::config::plan::WrittenRates;
@@ -9,21 +9,21 @@ use crate::traffic::{Algorithm, LimitKey, LimitScope, Limiter};
 pub(super) fn view(node: &Node) -> api_types::Limits {
     let snapshot = node.snapshot.current();
     let plan = node.plan();
-    let limits = snapshot.rules.iter().flat_map(|rule| of_rule(rule, &plan.rates));
+    let limits = snapshot.rules.iter().flat_map(|rule| rule_limits(rule, &plan.rates));
     api_types::Limits { node: node.name.to_string(), limits: limits.collect() }
 }
 
-/// The rule's limit on connections, or those on its requests.
-fn of_rule(rule: &Rule, rates: &WrittenRates) -> Vec<api_types::Limit> {
+/// The rule's connection rate limit and its request rate limits.
+fn rule_limits(rule: &Rule, rates: &WrittenRates) -> Vec<api_types::Limit> {
     let name = rule.plan.name.to_string();
-    let of_connections =
+    let connection_limits =
         rule.limiter.iter().map(|limiter| limit(&name, "connections", limiter, rates));
-    let of_requests = rule.http.iter().flat_map(|http| http.limits());
-    let of_requests = of_requests.map(|of| limit(of.name(), "requests", of.limiter(), rates));
-    of_connections.chain(of_requests).collect()
+    let request_limits = rule.http.iter().flat_map(|http| http.limits());
+    let request_limits = request_limits.map(|of| limit(of.name(), "requests", of.limiter(), rates));
+    connection_limits.chain(request_limits).collect()
 }
 
-fn limit(name: &str, counted: &str, limiter: &Limiter, rates: &WrittenRates) -> api_types::Limit {
+fn limit(name: &str, unit: &str, limiter: &Limiter, rates: &WrittenRates) -> api_types::Limit {
     let (plan, counts) = (limiter.plan(), limiter.counts());
     let (algorithm, rate, burst) = match plan.algorithm {
         Algorithm::TokenBucket(quota) => ("token_bucket", quota.rate, quota.burst),
@@ -40,7 +40,7 @@ fn limit(name: &str, counted: &str, limiter: &Limiter, rates: &WrittenRates) -> 
         rule: name.to_owned(),
         scope: scope.to_owned(),
         algorithm: algorithm.to_owned(),
-        counts: counted.to_owned(),
+        counts: unit.to_owned(),
         rate,
         rate_text: rates.text(plan.id).to_owned(),
         burst,

@@ -1,4 +1,4 @@
-//! The nodes of the cluster, as this one knows them.
+//! The cluster members known to this node.
 
 use std::collections::HashMap;
 
@@ -22,7 +22,8 @@ pub(super) fn view(node: &Node) -> api_types::Members {
     let contacts = cluster.contacts().into_iter();
     let round_trips: HashMap<_, _> =
         contacts.filter_map(|contact| Some((contact.node, contact.round_trip?))).collect();
-    // A process that failed may have been followed by another with its id.
+    // A failed process may have a successor with the same node ID, whose round-trip time is not its
+    // own.
     let round_trip = |member: &MemberView| {
         round_trips.get(&member.node_id).filter(|_| !member.own && member.state.active())
     };

@@ -1,4 +1,4 @@
-//! Requests of HTTP, as rules, routes and backends count them.
+//! HTTP request counters of rules, routes and backends.
 
 use std::time::Duration;
 

@@ -21,8 +21,8 @@ fn rule(rule: &Rule) -> api_types::Rule {
     let pool = rule.pool.snapshot();
     let counts = rule.stats.counts();
     let (mut usable, mut total) = (pool.usable, pool.total);
-    for of_route in rule.pools().skip(1) {
-        let status = of_route.snapshot();
+    for pool in rule.pools().skip(1) {
+        let status = pool.snapshot();
         (usable, total) = (usable + status.usable, total + status.total);
     }
     let routes: Vec<_> = rule.http.iter().flat_map(|http| http.counts()).collect();
@@ -31,13 +31,13 @@ fn rule(rule: &Rule) -> api_types::Rule {
         routes.iter().for_each(|(_, counts)| all.add(counts));
         requests::view(&all)
     });
-    // What has no route stands behind the routes.
+    // The rule's own backends and `#none` follow the configured routes and have no groups.
     let plans = rule.plan.http.iter().flat_map(|http| &http.routes);
     let groups = plans.map(weights).chain(std::iter::repeat_with(BTreeMap::new));
     api_types::Rule {
         name: rule.plan.name.to_string(),
         listen: rule.plan.listen.iter().map(ToString::to_string).collect(),
-        balance: policy_word(rule.plan.pool.policy).to_owned(),
+        balance: policy_name(rule.plan.pool.policy).to_owned(),
         active: counts.active,
         connections: counts.connections,
         http2: rule.http.as_ref().map(|_| rule.stats.http2()),
@@ -60,7 +60,7 @@ fn rule(rule: &Rule) -> api_types::Rule {
     }
 }
 
-/// The weights of a route's groups by name, where there are several.
+/// The weights of a route's groups by pool name; empty for a single group.
 fn weights(route: &RoutePlan) -> BTreeMap<String, u32> {
     match route.action.groups() {
         [_] => BTreeMap::new(),
@@ -68,8 +68,8 @@ fn weights(route: &RoutePlan) -> BTreeMap<String, u32> {
     }
 }
 
-/// As the configuration writes it.
-fn policy_word(policy: Policy) -> &'static str {
+/// The name of the policy in the configuration.
+fn policy_name(policy: Policy) -> &'static str {
     match policy {
         Policy::WeightedRoundRobin => "weighted_round_robin",
         Policy::LeastConnections => "least_connections",

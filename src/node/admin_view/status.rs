@@ -13,11 +13,11 @@ use crate::node::overlay::OverrideEntry;
 use crate::node::shared_clients::SharedClients;
 use crate::upstream::{BackendState, PoolStatus};
 
-/// What unauthenticated gossip means, and the remedy, as `status` shows them.
-const OPEN: &str = "anyone who reaches the gossip port can join";
-/// The same where no other machine is in the cluster.
-const LOOPBACK: &str = "only processes on this host can join; before adding other hosts";
-const REMEDY: &str = "encrypt gossip: run `tidegate keys generate --file cluster.keys`, copy the \
+/// The warning for unauthenticated gossip.
+const OPEN_WARNING: &str = "anyone who reaches the gossip port can join";
+/// The warning for unauthenticated gossip on a loopback address.
+const LOOPBACK_WARNING: &str = "only processes on this host can join; before adding other hosts";
+const KEYS_HINT: &str = "encrypt gossip: run `tidegate keys generate --file cluster.keys`, copy the \
      file to every node and set `cluster.keys_file`";
 
 pub(super) fn view(node: &Node) -> api_types::Status {
@@ -48,7 +48,7 @@ pub(super) fn view(node: &Node) -> api_types::Status {
     }
 }
 
-/// Rules and routes that have backends, or should, and none that can be used.
+/// Rules and routes that need a backend and have none available.
 fn unserved(node: &Node) -> Vec<api_types::Unserved> {
     let snapshot = node.snapshot.current();
     let all = snapshot
@@ -56,17 +56,17 @@ fn unserved(node: &Node) -> Vec<api_types::Unserved> {
         .iter()
         .flat_map(|rule| SharedClients::of(rule).map(move |clients| (rule, clients)));
     let unserved = all.filter(|(_, clients)| !clients.are_served(|_, _| true));
-    let told = unserved.filter_map(|(rule, clients)| {
+    let entries = unserved.filter_map(|(rule, clients)| {
         let pools = clients.pools.iter().filter(|(weight, _)| *weight > 0);
         let pools: Vec<_> = pools.map(|(_, pool)| pool.snapshot()).collect();
-        // What no route of an HTTP rule takes may be answered without backends.
+        // An HTTP rule does not need backends of its own.
         let none = pools.iter().all(|pool| pool.backends.is_empty()) && rule.http.is_some();
         (!none).then(|| api_types::Unserved { rule: clients.name.to_string(), why: why(&pools) })
     });
-    told.collect()
+    entries.collect()
 }
 
-/// What has become of the backends of `pools`, and what clients get.
+/// Summarizes the backend states of `pools` and the effect on clients.
 fn why(pools: &[PoolStatus]) -> String {
     let mut counts = BTreeMap::new();
     for backend in pools.iter().flat_map(|pool| &pool.backends) {
@@ -119,8 +119,8 @@ fn gossip(node: &Node, cluster: &Cluster) -> api_types::GossipStatus {
     let until = plan.and_then(|plan| plan.plaintext_until);
     let until = until.filter(|until| *until > time::unix_ms()).map(time::rfc3339);
     let advice = match (metrics.keys.first(), &until) {
-        (None, _) if local => format!("{LOOPBACK}, {REMEDY}"),
-        (None, _) => format!("{OPEN}; {REMEDY}"),
+        (None, _) if local => format!("{LOOPBACK_WARNING}, {KEYS_HINT}"),
+        (None, _) => format!("{OPEN_WARNING}; {KEYS_HINT}"),
         (Some(_), Some(until)) => format!(
             "plaintext gossip from any sender is accepted until {until}; once all nodes have keys, \
              remove `cluster.accept_plaintext_until` and restart"
@@ -144,7 +144,7 @@ fn gossip(node: &Node, cluster: &Cluster) -> api_types::GossipStatus {
     }
 }
 
-/// The directory of the plan at start, since a reload does not change it.
+/// The state directory from startup, because a reload does not change it.
 fn state_dir(node: &Node) -> Option<String> {
     let dir = node.boot_plan.cluster.as_ref()?.state_dir.as_ref()?;
     Some(std::path::absolute(dir).as_ref().unwrap_or(dir).display().to_string())

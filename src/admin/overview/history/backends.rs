@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use super::{RECENT, Totals, Traffic};
+use super::{RECENT_STEPS, Totals, Traffic};
 
 /// Upper estimate of the JSON size of one backend without its address and latency buckets.
 const ENTRY_BYTES: usize = 160;
@@ -58,7 +58,7 @@ impl BackendHistory {
     /// unknown address is only a baseline. List unused backends too, so that their baseline is zero.
     pub fn record(&mut self, pools: impl IntoIterator<Item = (String, PoolTotals)>) {
         let is_first_step = self.steps == 0;
-        self.steps = RECENT.min(self.steps + 1);
+        self.steps = RECENT_STEPS.min(self.steps + 1);
         let mut known = std::mem::take(&mut self.pools);
         for (pool, backends) in pools {
             let mut known = known.remove(&pool).unwrap_or_default();
@@ -67,7 +67,7 @@ impl BackendHistory {
                     previous: if is_first_step { Totals::default() } else { totals.clone() },
                     increases: VecDeque::new(),
                 });
-                if window.increases.len() == RECENT {
+                if window.increases.len() == RECENT_STEPS {
                     window.increases.pop_front();
                 }
                 window.increases.push_back(totals.since(&window.previous));
@@ -139,14 +139,14 @@ mod tests {
             history.record([pool("web", 20 * step)]);
             assert_eq!(rates(&history), [(10.0, 1.0, [0.0, 9.0, 0.0, 0.0, 1.0])], "step {step}");
         }
-        (0..RECENT).for_each(|_| history.record([pool("web", 100)]));
+        (0..RECENT_STEPS).for_each(|_| history.record([pool("web", 100)]));
         assert_eq!(rates(&history), []);
     }
 
     #[test]
     fn a_counter_reset_is_not_traffic_and_a_removed_pool_is_forgotten() {
         let mut history = BackendHistory::default();
-        (0..=RECENT).for_each(|_| history.record([pool("web", 1000)]));
+        (0..=RECENT_STEPS).for_each(|_| history.record([pool("web", 1000)]));
         history.record([pool("web", 10)]);
         assert_eq!(rates(&history), []);
         history.record([]);

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use crate::admin::overview::history::{STATUS_CLASSES, Traffic, short};
+use crate::admin::overview::history::{STATUS_CLASSES, Traffic, round_significant};
 use crate::admin::overview::{BackendRow, MetricsCoverage, NodePart, NodeRow};
 
 /// Fills in the traffic fields of `rows`. They stay `None` if no node reports backend traffic.
@@ -18,8 +18,11 @@ pub(super) fn add_to_backends(rows: &mut [BackendRow], parts: &[(String, &NodePa
     let idle = Traffic::default();
     for row in rows {
         let sum = sums.get(&(row.rule.as_str(), row.address.as_str())).unwrap_or(&idle);
-        let ms = |quantile| Some(short(sum.times.quantile(quantile)?.as_secs_f64() * 1000.0));
-        let (rate, errors, p50, p99) = (short(sum.rate), short(sum.errors), ms(0.5), ms(0.99));
+        let ms = |quantile| {
+            Some(round_significant(sum.times.quantile(quantile)?.as_secs_f64() * 1000.0))
+        };
+        let (rate, errors, p50, p99) =
+            (round_significant(sum.rate), round_significant(sum.errors), ms(0.5), ms(0.99));
         let statuses = statuses(sum);
         (row.rate, row.errors, row.p50, row.p99) = (Some(rate), Some(errors), p50, p99);
         row.statuses = statuses;
@@ -43,9 +46,9 @@ pub(super) fn add_to_nodes(rows: &mut [NodeRow], parts: &[(String, &NodePart)]) 
             *(if is_http { &mut requests } else { &mut connections }) += traffic.rate;
             errors += traffic.errors;
         }
-        row.request_rate = Some(short(requests));
-        row.connection_rate = Some(short(connections));
-        row.errors = Some(short(errors));
+        row.request_rate = Some(round_significant(requests));
+        row.connection_rate = Some(round_significant(connections));
+        row.errors = Some(round_significant(errors));
         row.metrics = Some(match &part.backends {
             None => MetricsCoverage::Basic,
             Some(report) if report.truncated => MetricsCoverage::Truncated,
@@ -57,5 +60,5 @@ pub(super) fn add_to_nodes(rows: &mut [NodeRow], parts: &[(String, &NodePart)]) 
 /// Responses per second by status class, without the classes that had none.
 pub(super) fn statuses(traffic: &Traffic) -> BTreeMap<String, f64> {
     let classes = STATUS_CLASSES.into_iter().zip(traffic.statuses).filter(|(_, rate)| *rate > 0.0);
-    classes.map(|(class, rate)| (class.to_owned(), short(rate))).collect()
+    classes.map(|(class, rate)| (class.to_owned(), round_significant(rate))).collect()
 }

@@ -14,8 +14,8 @@ fn busy() -> Views {
     Views { status, members, rules, backends, limits, bans }
 }
 
-/// A cluster of two without a fault.
-fn well() -> Views {
+/// A healthy cluster of two nodes.
+fn healthy() -> Views {
     let mut views = busy();
     views.members.members.truncate(2);
     views.members.members[1].config_digest = views.members.members[0].config_digest.clone();
@@ -45,8 +45,8 @@ fn problems(overview: &Overview) -> Vec<&str> {
 }
 
 #[test]
-fn what_nodes_say_adds_up() {
-    let overview = joined(&well(), &[answer("n1", part(10.0)), answer("n2", part(30.0))], NOW);
+fn node_reports_are_summed() {
+    let overview = joined(&healthy(), &[answer("n1", part(10.0)), answer("n2", part(30.0))], NOW);
     let (rule, limit) = (&overview.rules[0], &overview.limits[0]);
     assert_eq!(
         (rule.rate, rule.active, limit.admitted, limit.refused),
@@ -93,7 +93,7 @@ fn an_older_peer_contributes_rates_but_no_backend_metrics() {
         [{"rule": "db", "route": null, "limit": null},
          {"rate": 2.0, "errors": 0.5, "up": 0.0, "down": 0.0, "times": []}]]}"#;
     let older = answer("n2", serde_json::from_str(released).unwrap());
-    let overview = joined(&well(), &[answer("n1", http_part(8, 16)), older], NOW);
+    let overview = joined(&healthy(), &[answer("n1", http_part(8, 16)), older], NOW);
     let [new, old] = &overview.nodes[..] else { panic!("{:?}", overview.nodes) };
     assert_eq!(new.metrics, Some(MetricsCoverage::Full));
     assert_eq!(old.metrics, Some(MetricsCoverage::Basic));
@@ -102,20 +102,20 @@ fn an_older_peer_contributes_rates_but_no_backend_metrics() {
 }
 
 #[test]
-fn who_waits_long_for_room_is_a_problem_and_limits_add_up_unless_they_are_shared() {
+fn long_queue_waits_are_reported_and_per_node_limits_are_summed() {
     let full = |shared, waiting, longest_wait_s| {
         let full = Fullness { active: 7, limit: Some(10), shared, waiting, longest_wait_s };
         NodePart { fullness: vec![(web(None), full)], ..part(0.0) }
     };
     let of_both = |shared, longest| {
         let answers = [answer("n1", full(shared, 2, 0.2)), answer("n2", full(shared, 3, longest))];
-        joined(&well(), &answers, NOW)
+        joined(&healthy(), &answers, NOW)
     };
     let overview = of_both(false, 0.5);
     let rule = &overview.rules[0];
     assert_eq!((rule.limit, rule.waiting, rule.longest_wait_s), (Some(20), 5, 0.5));
-    assert_eq!(rule.active, Some(10), "all connections, and not those under the limit alone");
-    assert_eq!(problems(&overview), [""; 0], "a queue that moves is no fault");
+    assert_eq!(rule.active, Some(10), "counts all connections, not only limited ones");
+    assert_eq!(problems(&overview), [""; 0], "a short wait is not a problem");
     let overview = of_both(true, 4.0);
     assert_eq!(overview.rules[0].limit, Some(10));
     assert_eq!(problems(&overview), ["Rule web is queuing clients at a concurrency limit"]);
@@ -123,7 +123,7 @@ fn who_waits_long_for_room_is_a_problem_and_limits_add_up_unless_they_are_shared
 }
 
 #[test]
-fn what_is_wrong_is_said_the_worst_first() {
+fn problems_are_ordered_by_severity() {
     let overview = joined(&busy(), &[answer("n1", part(1.0)), answer("n2", part(1.0))], NOW);
     assert_eq!(problems(&overview)[0], "Node n3 has failed");
     assert!(problems(&overview).contains(&"Node n2 has a different configuration"));
@@ -136,8 +136,8 @@ fn what_is_wrong_is_said_the_worst_first() {
 }
 
 #[test]
-fn a_rule_whose_last_backend_is_drained_is_no_good_cluster() {
-    let mut views = well();
+fn draining_the_last_backend_is_an_outage() {
+    let mut views = healthy();
     views.backends.backends[0].state = "drain".into();
     let overview = joined(&views, &[], NOW);
     assert_eq!(overview.verdict.level, Level::Bad);
@@ -145,8 +145,8 @@ fn a_rule_whose_last_backend_is_drained_is_no_good_cluster() {
 }
 
 #[test]
-fn a_group_whose_requests_another_one_serves_is_no_rule_without_backends() {
-    let mut views = well();
+fn a_failed_group_is_not_an_outage_while_another_serves_the_route() {
+    let mut views = healthy();
     let first = views.backends.backends[0].clone();
     let name = format!("{}#2", first.rule);
     let down = Backend { rule: name.clone(), state: "down".into(), ..first.clone() };
@@ -158,17 +158,17 @@ fn a_group_whose_requests_another_one_serves_is_no_rule_without_backends() {
         groups: [(first.rule.clone(), weight), (name.clone(), 1)].into(),
     };
     views.rules.rules[0].routes = vec![route(9)];
-    let told = joined(&views, &[], NOW);
-    assert!(problems(&told).iter().any(|text| text.contains(" in web#2")), "{told:?}");
+    let overview = joined(&views, &[], NOW);
+    assert!(problems(&overview).iter().any(|text| text.contains(" in web#2")), "{overview:?}");
     assert_eq!(level(&views), Level::Warn);
     views.rules.rules[0].routes = vec![route(0)];
     assert_eq!(level(&views), Level::Bad, "the first gets no requests");
 }
 
 #[test]
-fn a_node_that_gives_no_answer_or_is_not_ready_says_why() {
+fn unresponsive_and_unready_nodes_show_a_reason() {
     let silent = Answer { node: "n2".into(), part: Err("runs an older version".into()) };
-    let overview = joined(&well(), &[answer("n1", part(1.0)), silent], NOW);
+    let overview = joined(&healthy(), &[answer("n1", part(1.0)), silent], NOW);
     assert_eq!(overview.nodes[1].why.as_deref(), Some("runs an older version"));
     assert!(overview.nodes[1].ready && overview.verdict.level == Level::Warn);
     assert_eq!(problems(&overview), ["No metrics from node n2: runs an older version"]);
@@ -177,14 +177,14 @@ fn a_node_that_gives_no_answer_or_is_not_ready_says_why() {
     let (text, help) = ("the file is refused".into(), "TidegateConfigRefused".into());
     let faults = vec![Fault { text, help, since: Some(NOW as f64 / 1000.0 - 60.0) }];
     let refused = NodePart { faults, ..part(0.0) };
-    let overview = joined(&well(), &[answer("n1", refused), answer("n2", draining)], NOW);
+    let overview = joined(&healthy(), &[answer("n1", refused), answer("n2", draining)], NOW);
     let expected = ["Node n1: the file is refused", "Node n2 is not ready: draining"];
     assert_eq!(problems(&overview), expected);
     assert_eq!(overview.verdict.problems[0].since_s, Some(60.0));
 }
 
 #[test]
-fn a_drained_backend_says_since_when_and_where_it_was_ordered() {
+fn a_drained_backend_shows_the_time_and_node_of_the_override() {
     let mut views = busy();
     views.backends.backends[1].state = "drain".into();
     views.status.overlay[0].since = time::rfc3339(NOW - 600_000);
@@ -204,14 +204,14 @@ fn every_node_gives_the_same_reason_for_a_backend_that_is_down() {
         NodePart { down: vec![down], ..part(0.0) }
     };
     let mut answers = [answer("n10", found("refused")), answer("n2", found("no answer"))];
-    let said = |answers: &[Answer]| joined(&views, answers, NOW).backends[1].why.clone();
-    assert_eq!(said(&answers).as_deref(), Some("no answer"));
+    let reason = |answers: &[Answer]| joined(&views, answers, NOW).backends[1].why.clone();
+    assert_eq!(reason(&answers).as_deref(), Some("no answer"));
     answers.reverse();
-    assert_eq!(said(&answers).as_deref(), Some("no answer"));
+    assert_eq!(reason(&answers).as_deref(), Some("no answer"));
 }
 
 #[test]
-fn configurations_differ_since_the_later_one_came() {
+fn drift_starts_with_the_later_configuration() {
     let mut views = busy();
     views.members.members.truncate(2);
     let runs = |since| NodePart { config_since: Some(since), ..part(0.0) };
@@ -228,15 +228,15 @@ fn configurations_differ_since_the_later_one_came() {
 fn one_certificate_of_two_nodes_is_one_row() {
     let certificates = busy().status.certificates;
     let own = NodePart { certificates, ..NodePart::default() };
-    let overview = joined(&well(), &[answer("n1", own.clone()), answer("n2", own)], NOW);
+    let overview = joined(&healthy(), &[answer("n1", own.clone()), answer("n2", own)], NOW);
     let [row] = &overview.certificates[..] else { panic!("{:?}", overview.certificates) };
     assert_eq!((row.nodes.len(), row.left_s), (2, 761_600.0));
     assert!(problems(&overview)[0].starts_with("TLS certificate example.com: expires"));
 }
 
 #[test]
-fn a_node_without_a_cluster_is_a_row_as_well() {
-    let views = Views { members: Members::default(), ..well() };
+fn a_standalone_node_has_a_row() {
+    let views = Views { members: Members::default(), ..healthy() };
     let overview = joined(&views, &[answer("n1", part(1.0))], NOW);
     assert_eq!((overview.nodes.len(), overview.nodes[0].own), (1, true));
 }
