@@ -201,6 +201,9 @@ pub struct GossipStatus {
     pub authenticated: bool,
     /// A description of gossip security, with a hint if it is incomplete.
     pub advice: String,
+    /// `cluster.label`; `None` from an older node.
+    #[serde(default)]
+    pub label: Option<String>,
     /// Alive members, this node included.
     pub alive: usize,
     /// Failed members that have not rejoined or expired.
