@@ -1,4 +1,4 @@
-//! The interface between admin and the node: what admin shows, and what an operator may change.
+//! The interface between the admin API and the node.
 
 use std::sync::Arc;
 
@@ -14,17 +14,16 @@ use super::limited_clients::{ClientFilter, LimitedClients};
 use super::overview::{Overview, Plots};
 use super::shown_config::{ConfigQuery, ShownConfig};
 use super::views::View;
-use crate::cluster::ClusterMetrics;
+use crate::base::metrics::Sink;
 use crate::net::tls::Certificate;
-use crate::proxy::PhaseHistogram;
 
-/// What is said of a node that is no more.
+/// The error message for a node that has stopped. Clients compare it, so it must not change.
 pub const STOPPED: &str = "this node has stopped";
 
-/// An answer that takes its time: peers are asked for it.
-pub type Waiting<'a, T> = BoxFuture<'a, T>;
+/// A response that may have to wait for peers.
+pub type ApiFuture<'a, T> = BoxFuture<'a, T>;
 
-/// The node as admin sees it. Called on the control runtime, never on a worker.
+/// The node's side of the admin API. Methods are called on the control runtime, never on a worker.
 pub trait NodeApi: Send + Sync {
     /// `/api/v1/status`.
     fn status(&self) -> api_types::Status;
@@ -39,16 +38,16 @@ pub trait NodeApi: Send + Sync {
     /// `/api/v1/bans`.
     fn bans(&self) -> api_types::Bans;
     /// `/api/v1/limits/clients`.
-    fn limited_clients(&self, filter: ClientFilter) -> Waiting<'_, LimitedClients>;
+    fn limited_clients(&self, filter: ClientFilter) -> ApiFuture<'_, LimitedClients>;
     /// `/api/v1/config`.
     ///
     /// # Errors
     /// There is no such rule.
     fn config(&self, query: &ConfigQuery) -> Result<ShownConfig, String>;
-    /// What a view shows of this node, as JSON.
+    /// This node's `view`, as JSON.
     ///
     /// # Errors
-    /// It cannot be written as JSON, which no type of the API gives cause for.
+    /// Serialization failed, which does not happen for the API types.
     fn view(&self, view: View) -> serde_json::Result<Box<RawValue>> {
         match view {
             View::Status => to_raw_value(&self.status()),
@@ -59,103 +58,52 @@ pub trait NodeApi: Send + Sync {
             View::Bans => to_raw_value(&self.bans()),
         }
     }
-    /// What a view shows of every node of the cluster.
-    fn view_of_all(&self, view: View) -> Waiting<'_, api_types::FromNodes<Box<RawValue>>>;
-    /// Whether this node and its peers hear each other.
-    fn peer_links(&self) -> Waiting<'_, api_types::PeerLinks>;
+    /// The `view` of every node in the cluster.
+    fn view_of_all(&self, view: View) -> ApiFuture<'_, api_types::FromNodes<Box<RawValue>>>;
+    /// Tests connectivity to and from each peer.
+    fn peer_links(&self) -> ApiFuture<'_, api_types::PeerLinks>;
     /// Events of the whole cluster.
     ///
     /// # Errors
-    /// `after` is none that a node gave out.
+    /// `after` is not a valid cursor.
     fn events<'a>(
         &'a self,
         query: &'a EventQuery,
-    ) -> Waiting<'a, Result<api_types::Events, String>>;
-    /// The overview of the cluster, anew every second.
+    ) -> ApiFuture<'a, Result<api_types::Events, String>>;
+    /// Subscribes to the cluster overview, which is updated every second.
     fn overviews(&self) -> watch::Receiver<Arc<Overview>>;
-    /// The plots of the last minutes.
-    fn overview_plots(&self) -> Waiting<'_, Plots>;
-    /// Lists or ends live connections of this node, or `everywhere`; the answer as JSON.
+    /// The time series of the last few minutes.
+    fn overview_plots(&self) -> ApiFuture<'_, Plots>;
+    /// Lists or closes connections on this node or on all nodes, and returns the result as JSON.
     ///
     /// # Errors
-    /// Why this node cannot.
+    /// The request is invalid or the node has stopped.
     fn about_connections(
         &self,
-        asked: AboutConnections,
-        everywhere: bool,
-    ) -> Waiting<'_, Result<Box<RawValue>, CommandError>>;
-    /// Runs a command for the whole cluster; returns its effect, in words.
+        operation: AboutConnections,
+        all_nodes: bool,
+    ) -> ApiFuture<'_, Result<Box<RawValue>, CommandError>>;
+    /// Runs a command for the whole cluster and returns a description of its effect.
     ///
     /// # Errors
-    /// Why it was not carried out.
-    fn run_command(&self, command: Command) -> Waiting<'_, Result<String, CommandError>>;
-    /// What `/metrics` adds to the views above.
-    fn metrics(&self) -> Metrics;
+    /// The command was rejected.
+    fn run_command(&self, command: Command) -> ApiFuture<'_, Result<String, CommandError>>;
+    /// Reports all metrics of the node.
+    fn collect(&self, out: &mut dyn Sink);
     /// `Err` with the reasons when `/readyz` should fail.
     fn ready(&self) -> Result<(), Vec<String>>;
-    /// Opens the access log anew and has the configuration read again; returns the number of the
-    /// reload that will have read it as it is now (`config.reloads` of the status).
+    /// Reopens the access log and requests a reload. Returns the value that `config.reloads` in the
+    /// status will have once the current file has been read.
     ///
     /// # Errors
-    /// This node reads none, or not now.
+    /// The node cannot reload, either at all or at the moment.
     fn reload(&self) -> Result<u64, String>;
-    /// The certificate of the admin listener, as it is now.
+    /// The current certificate of the admin listener.
     fn admin_certificate(&self) -> Option<Arc<Certificate>>;
-    /// The token of the admin listener, as it is now; `None`: the one before stays, if there is one.
+    /// The current token of the admin listener. `None` keeps the previous token, if any.
     fn admin_token(&self) -> Option<String> {
         None
     }
     /// Makes the node leave the cluster and stop, as SIGTERM does.
     fn leave(&self);
-}
-
-/// Metrics that no JSON type shows. Counters are since start. Where a module below has a type for
-/// its metrics, it is here as it is: a new metric is a field there and a line in `metrics/`.
-#[derive(Clone, Debug, Default)]
-pub struct Metrics {
-    /// Per rule.
-    pub rules: Vec<RuleMetrics>,
-    /// Reloads of the configuration that were applied, and that were refused.
-    pub reloads: (u64, u64),
-    /// Writes of the last good configuration: good ones, and those that failed.
-    pub last_good_writes: (u64, u64),
-    /// Unix seconds of the running configuration.
-    pub config_loaded_at: f64,
-    /// Pauses of accept loops, by cause (`emfile`, …).
-    pub accept_pauses: Vec<(&'static str, u64)>,
-    /// Access log lines dropped because the writer could not keep up.
-    pub access_log_dropped: u64,
-    /// Overrides in force, by kind (`ban`, `drain`, `backend`).
-    pub overrides: Vec<(&'static str, u64)>,
-    /// Overrides that found no room.
-    pub overrides_refused: u64,
-    /// The cluster; `None`: this node is in none.
-    pub cluster: Option<ClusterMetrics>,
-    /// Permits of caps over the cluster that this node holds.
-    pub permits_held: u64,
-    /// Of them, in use.
-    pub permits_used: u64,
-    /// Connections let in without a permit, because no owner answered.
-    pub permits_unasked: u64,
-}
-
-/// Metrics of one rule.
-#[derive(Clone, Debug, Default)]
-pub struct RuleMetrics {
-    /// The rule's name.
-    pub rule: String,
-    /// How long sessions spent in each phase.
-    pub phases: Vec<PhaseHistogram>,
-    /// How long requests spent in each phase, where the rule reads them.
-    pub request_phases: Vec<PhaseHistogram>,
-    /// How long the requests of each route took, of those that had any.
-    pub route_times: Vec<(String, PhaseHistogram)>,
-    /// How long answers took to begin, by pool and backend.
-    pub backend_times: Vec<([String; 2], PhaseHistogram)>,
-    /// Retries by what they have come to, where the rule reads requests.
-    pub retries: Vec<(&'static str, u64)>,
-    /// Connections waiting for a full backend.
-    pub queued: u64,
-    /// Clients with a connection cap or bandwidth state.
-    pub tracked_clients: u64,
 }

@@ -34,6 +34,7 @@ pub mod hops;
 mod latency;
 pub mod local;
 pub mod message;
+mod metrics;
 pub mod overrides;
 pub mod owned_head;
 pub mod partial;

@@ -37,6 +37,7 @@ mod feedback;
 mod idle;
 mod inner;
 mod maintenance;
+mod metrics;
 pub mod plan;
 mod pool;
 mod private;

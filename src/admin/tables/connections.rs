@@ -5,7 +5,7 @@ use crate::admin::api_types::{FromNodes, NodeMissing};
 use crate::admin::connections::{Connection, ConnectionQuery, Connections, Killed};
 use crate::admin::humanize;
 
-/// The first connections of all nodes that were asked, and what could not be told.
+/// The top connections of all queried nodes, followed by notes on incomplete results.
 pub fn connections(view: &FromNodes<Connections>, query: &ConnectionQuery, width: Width) -> String {
     let mut rows: Vec<(&str, &Connection)> = view
         .nodes
@@ -13,20 +13,20 @@ pub fn connections(view: &FromNodes<Connections>, query: &ConnectionQuery, width
         .flat_map(|node| node.answer.connections.iter().map(|one| (node.node.as_str(), one)))
         .collect();
     rows.sort_by(|(_, one), (_, other)| {
-        query.sort.shown_key(other).total_cmp(&query.sort.shown_key(one))
+        query.sort.sort_key(other).total_cmp(&query.sort.sort_key(one))
     });
     rows.truncate(query.limit);
     let total: u64 = view.nodes.iter().map(|node| node.answer.total).sum();
     let mut text = if rows.is_empty() { String::new() } else { table(&rows, width) };
     if rows.len() as u64 != total || total == 0 {
         text += &match (total, rows.len()) {
-            (0, _) => "no connection\n".to_owned(),
+            (0, _) => "no connections\n".to_owned(),
             (_, 0) => format!("{total} connections\n"),
             (_, shown) => format!("the first {shown} of {total} connections; see `--limit`\n"),
         };
     }
     let unasked = view.nodes.iter().map(|node| (node.node.as_str(), node.answer.unasked));
-    text + &not_asked(unasked, &view.missing)
+    text + &incomplete_results(unasked, &view.missing)
 }
 
 fn table(rows: &[(&str, &Connection)], width: Width) -> String {
@@ -43,7 +43,7 @@ fn table(rows: &[(&str, &Connection)], width: Width) -> String {
         ">DOWNLOAD",
         "~TLS",
     ];
-    // Of the node that was asked alone.
+    // Node names are empty if only one node was queried.
     let named = rows.iter().any(|(node, _)| !node.is_empty());
     if named {
         header.insert(0, "NODE");
@@ -85,28 +85,28 @@ fn table(rows: &[(&str, &Connection)], width: Width) -> String {
 pub fn killed(view: &FromNodes<Killed>) -> String {
     let killed: u64 = view.nodes.iter().map(|node| node.answer.killed).sum();
     let mut text = match killed {
-        0 => "no connection was ended".to_owned(),
-        1 => "1 connection was ended".to_owned(),
-        many => format!("{many} connections were ended"),
+        0 => "no connections were closed".to_owned(),
+        1 => "1 connection was closed".to_owned(),
+        many => format!("{many} connections were closed"),
     };
-    // Not to be read as an answer for all.
+    // Name the nodes, so that a partial result is not mistaken for a complete one.
     if !view.missing.is_empty() && !view.nodes.is_empty() {
         let nodes: Vec<&str> = view.nodes.iter().map(|node| &*node.node).collect();
-        text += &truncate(&format!(" at {}", nodes.join(", ")), usize::MAX);
+        text += &truncate(&format!(" on {}", nodes.join(", ")), usize::MAX);
     }
     text.push('\n');
     let unasked = view.nodes.iter().map(|node| (node.node.as_str(), node.answer.unasked));
-    text += &not_asked(unasked, &view.missing);
+    text += &incomplete_results(unasked, &view.missing);
     text
 }
 
-/// A line for each node that has not answered for all of its connections.
-fn not_asked<'a>(
+/// One line for each node whose result is incomplete or missing.
+fn incomplete_results<'a>(
     unasked: impl Iterator<Item = (&'a str, u64)>,
     missing: &'a [NodeMissing],
 ) -> String {
     let busy = unasked.filter(|(_, unasked)| *unasked > 0).map(|(node, unasked)| {
-        (node, format!("is busy: {unasked} of its connections were not asked in time"))
+        (node, format!("is busy: {unasked} of its connections could not be inspected in time"))
     });
     let missing = missing.iter().map(|missing| (missing.node.as_str(), missing.why.clone()));
     let lines = busy.chain(missing);
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn connections_of_all_nodes_stand_in_one_order() {
+    fn connections_are_sorted_across_nodes() {
         let one = node("n1", 2, vec![connection("a", 5 << 20), connection("b", 10)]);
         let two = node("n2", 1, vec![connection("c", 1 << 20)]);
         let view = FromNodes { nodes: vec![one, two], missing: Vec::new() };
@@ -171,17 +171,17 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_asked_is_told() {
+    fn incomplete_results_are_reported() {
         let mut busy = node("n1", 0, Vec::new());
         busy.answer.unasked = 12;
         let missing = vec![NodeMissing { node: "n2".into(), why: "is\nasleep".into() }];
         let view = FromNodes { nodes: vec![busy], missing: missing.clone() };
         assert_eq!(
             connections(&view, &query(5), None),
-            "no connection\nn1 is busy: 12 of its connections were not asked in time\nn2 is?asleep\n"
+            "no connections\nn1 is busy: 12 of its connections could not be inspected in time\nn2 is?asleep\n"
         );
         let answer = Killed { killed: 1, unasked: 0 };
         let view = FromNodes { nodes: vec![NodeAnswer { node: "n1".into(), answer }], missing };
-        assert_eq!(killed(&view), "1 connection was ended at n1\nn2 is?asleep\n");
+        assert_eq!(killed(&view), "1 connection was closed on n1\nn2 is?asleep\n");
     }
 }
