@@ -48,7 +48,7 @@ use show_config::ConfigCommand;
 use top::TopArgs;
 use trying::{BackendArgs, CertsArgs, ClientArgs};
 
-/// A load balancer that comes as a cluster.
+/// A TCP, TLS and HTTP load balancer with built-in clustering.
 #[derive(Debug, Parser)]
 #[command(
     name = "tidegate",
@@ -61,89 +61,93 @@ struct Cli {
     command: Option<Command>,
     #[command(flatten)]
     run: ConfigArgs,
-    /// Check the configuration and show every fault, as `check` does
+    /// Validate the configuration and exit, like `tidegate check`
     #[arg(short, long)]
     test: bool,
     /// Print the version
     #[arg(id = "version", short = 'V', visible_short_alias = 'v', long = "version",
         action = ArgAction::Version)]
     _version: Option<bool>,
-    /// As of `run`
+    /// Same as `run --last-good`
     #[arg(long, value_name = "DIRECTORY", hide = true)]
     last_good: Option<PathBuf>,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run a node (what happens when no command is given)
+    /// Run a node (the default command)
     Run(RunArgs),
-    /// Check a configuration and show every fault
+    /// Validate a configuration and report every error
     Check(CheckArgs),
-    /// Write a configuration to begin with: one that runs at once, alone or in a cluster
+    /// Write a starter configuration for a single node or a cluster
     Init(InitArgs),
-    /// What is wrong with this machine and the cluster, and the command that mends each. Exits 1 when
-    /// something is
+    /// Diagnose this host and the cluster. Prints a suggested command for each problem, and exits 1
+    /// if it finds any
     Doctor(DoctorArgs),
-    /// The configuration that a node runs
+    /// Print the effective configuration or its JSON Schema
     #[command(subcommand)]
     Config(ConfigCommand),
-    /// Three nodes and three backends on this machine, to try things
+    /// Run a demo cluster of three nodes and three backends on loopback
     Demo,
-    /// The cluster's members as a node sees them
+    /// List the cluster members as one node sees them
     Members(ViewArgs),
-    /// Backends, their health and who voted how
+    /// List backends with their health and each node's vote
     Backends(BackendsArgs),
-    /// Show rate limits on one node, or with `--all-nodes` on every node. With `--clients`, show the
-    /// limited clients of the whole cluster
+    /// Show rate limits or rate-limited clients. Covers one node by default, and the whole cluster
+    /// with `--all-nodes` or `--clients`
     Limits(LimitsArgs),
-    /// Show rules and their traffic on one node, or with `--all-nodes` on every node
+    /// Show rules and their traffic. Covers one node by default, and every node with `--all-nodes`
     Rules(NodeScopeArgs),
-    /// Live connections of all nodes: who is connected to what, since when, how much moved; and ending
-    /// them
+    /// List or close open connections on all nodes
     Connections(ConnectionsArgs),
-    /// One node: ready, configuration, gossip
+    /// Show one node's readiness, configuration and gossip status
     Status(ViewArgs),
-    /// The whole cluster in a terminal, live
+    /// Monitor the cluster live in the terminal
     Top(TopArgs),
-    /// What happened in the cluster, in order; with --follow also what happens from now on
+    /// List cluster events in chronological order
     Events(EventArgs),
-    /// Refuse connections of a client, on every node
+    /// Block a client IP address or network on every node
     Ban(BanArgs),
-    /// Lift a ban, on every node
+    /// Remove a ban on every node
     Unban(UnbanArgs),
-    /// Who is banned
+    /// List active bans
     Bans(ViewArgs),
-    /// Send a backend no new connections; live ones go on, or are cut
+    /// Stop sending new connections to a backend
     Drain(CutDrainArgs),
-    /// Take a drained backend in again
+    /// Return a drained backend to service
     Undrain(BackendSelectorArgs),
-    /// Change a rule's backends on every node, until a reload changes that very backend
+    /// Add, remove or reweight a backend on every node. The override lasts until a reload changes
+    /// that backend's configuration
     #[command(subcommand)]
     Backend(BackendCommand),
-    /// Exit 0 when the node is alive and ready, 1 with the reason otherwise (for containers)
+    /// Check whether a node is ready. Exits 0 if it is, and otherwise prints the reason and exits
+    /// 1. Intended for container health checks
     Health(AdminArgs),
-    /// Have a node read its configuration again, and wait for it. Opens the access log anew as well, as
-    /// SIGHUP does. Exits 1 with every fault when the configuration is refused
+    /// Reload a node's configuration and wait for the result. Also reopens the access log, like
+    /// SIGHUP. If the configuration is rejected, prints every error and exits 1
     Reload(NodeArgs),
-    /// Have a node leave its cluster, drain and stop
+    /// Shut down a node gracefully. The node drains its connections, leaves the cluster and exits
     Leave(NodeArgs),
-    /// The cluster's keys, by which gossip is sealed
+    /// Manage the gossip encryption keys. To rotate a key, run `install`, `use` and `remove` in
+    /// that order, and complete each step on every node before the next. Running nodes reload the
+    /// key file automatically
     #[command(subcommand)]
     Keys(KeysCommand),
-    /// Certificates to try things: an authority, a server, clients, and some that must be refused
+    /// Generate a test CA with server and client certificates. The set includes an expired and a
+    /// revoked client certificate
     Certs(CertsArgs),
-    /// A small named backend, to try things: prints every line that comes, and answers it
+    /// Run a test backend that identifies itself in its responses. By default it prints and replies
+    /// to each line it receives
     BackendServer(BackendArgs),
-    /// Send a line now and then and print what becomes of it; ends with a summary. Exits 1 when no
-    /// reply came
+    /// Run a test client that sends lines and prints the replies. Prints a summary on exit, and
+    /// exits 1 if it received no reply
     Client(ClientArgs),
-    /// Measure what a path carries and how long it takes: HTTP, echo, connections, bulk. Exits 1 when
-    /// nothing came through
+    /// Measure throughput and latency. Exits 1 if nothing succeeded
     #[command(subcommand)]
     Bench(bench::BenchCommand),
-    /// Print what a shell completes commands and options by
+    /// Print a shell completion script
     Completions(CompletionsArgs),
-    /// Write the man pages of all commands into a directory (for packages)
+    /// Write man pages for all commands to a directory (for packaging)
     #[command(hide = true)]
     ManPages(ManPagesArgs),
 }
@@ -306,14 +310,14 @@ mod tests {
             ("tidegate -D -f a.yaml", "`tidegate run FILE`"),
             ("tidegate -f a.yaml -sf 12", "`tidegate reload`"),
             ("tidegate site.yaml", "`tidegate run site.yaml`"),
-            ("tidegate backends web", "write `--rule web`"),
-            ("tidegate config show web", "write `--rule web`"),
-            ("tidegate ban 203.0.113.7 10m", "write `--for 10m`"),
-            ("tidegate ban 10.0.0.1 10.0.0.2", "once more for `10.0.0.2`"),
-            ("tidegate drain a:1 b:2", "once more for `b:2`"),
-            ("tidegate connections 10.0.0.0/8", "write `--client 10.0.0.0/8`"),
-            ("tidegate connections a:1", "write `--backend a:1`"),
-            ("tidegate reload -c a.yaml", "leave the rest out"),
+            ("tidegate backends web", "use `--rule web`"),
+            ("tidegate config show web", "use `--rule web`"),
+            ("tidegate ban 203.0.113.7 10m", "use `--for 10m`"),
+            ("tidegate ban 10.0.0.1 10.0.0.2", "run it again for `10.0.0.2`"),
+            ("tidegate drain a:1 b:2", "run it again for `b:2`"),
+            ("tidegate connections 10.0.0.0/8", "use `--client 10.0.0.0/8`"),
+            ("tidegate connections a:1", "use `--backend a:1`"),
+            ("tidegate reload -c a.yaml", "takes no configuration file"),
             ("tidegate watch", "`tidegate top`"),
         ] {
             let hint = hint(line);

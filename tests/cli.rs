@@ -238,8 +238,8 @@ fn the_last_backend_is_taken_out_only_by_force_where_nobody_can_be_asked() {
         let (address, _heard) = node("409 Conflict", denied.to_owned());
         let output = run(words, address);
         assert_eq!(output.status.code(), Some(1));
-        let expected = "tidegate: 10.0.0.7:80 is the last backend of web, site/api that can be used: \
-                        without it, clients are refused; add `--force` if that is meant\n";
+        let expected = "tidegate: 10.0.0.7:80 is the last available backend of web, site/api: without \
+             it, clients will be rejected; add `--force` to proceed\n";
         assert_eq!(text(&output.stderr), expected, "{words}");
     }
 }
@@ -273,11 +273,11 @@ fn what_cannot_be_done_is_told_with_its_exit_code() {
     for (words, code, told) in [
         ("members", 1, "start one with `tidegate run`"),
         ("health", 1, "start one with `tidegate run`"),
-        ("status --token-file /nowhere", 1, "cannot read the token /nowhere"),
+        ("status --token-file /nowhere", 1, "cannot read the token file /nowhere"),
         ("status --admin ftp://node1", 2, "write `http://host:port`"),
         ("members --format yaml", 2, "[possible values: table, json]"),
         ("fly", 2, "unrecognized subcommand"),
-        ("backend weight 0 10.0.0.9:80", 2, "a whole number from 0 to 65535"),
+        ("backend weight 0 10.0.0.9:80", 2, "an integer from 0 to 65535"),
         ("backend-server --listen 8081", 2, "for example `127.0.0.1:8081`"),
         ("keys list --file /nowhere", 1, "`tidegate keys generate`"),
     ] {
@@ -319,7 +319,7 @@ fn keys_are_made_changed_and_never_shown() {
     let (code, said) = keys("use 2");
     assert!(code == Some(0) && said.contains("tidegate keys remove 1"), "{said}");
     let (code, listed) = keys("list");
-    assert!(code == Some(0) && listed.contains("seals and opens"), "{listed}");
+    assert!(code == Some(0) && listed.contains("encrypt and decrypt"), "{listed}");
     assert_eq!(listed.lines().count(), 3);
     let ring = std::fs::read_to_string(&file).unwrap();
     for secret in ring.lines().filter_map(|line| line.strip_prefix("key ")?.split(' ').nth(1)) {
@@ -476,7 +476,7 @@ fn certificates_are_made_and_never_overwritten_and_a_configuration_takes_them() 
     assert!(dir.path().join("certs/wrong/client.a.crt").exists());
     let (code, said) = certs("--client team/7 --client jörg");
     assert_eq!((code, said.lines().count()), (Some(0), 2), "{said}");
-    assert!(said.contains("certs/team%2F7.crt  team%2F7.key  a client\n"), "{said}");
+    assert!(said.contains("certs/team%2F7.crt  team%2F7.key  client certificate\n"), "{said}");
     assert!(dir.path().join("certs/jörg.key").exists());
     assert_eq!(std::fs::read(dir.path().join("certs/ca.key")).unwrap(), before);
 
@@ -515,7 +515,7 @@ impl Backend {
         let mut said = BufReader::new(child.stdout.take().unwrap());
         let mut first = String::new();
         said.read_line(&mut first).unwrap();
-        let address = first.trim_start_matches("backend b listens on ");
+        let address = first.trim_start_matches("backend b listening on ");
         let address = address.split(' ').next().unwrap().to_owned();
         Backend { child, said, address }
     }
@@ -544,12 +544,12 @@ fn a_client_and_a_backend_say_what_passes_between_them_and_the_client_sums_up() 
         assert!(said.contains(&reply), "{said}");
     }
     assert!(said.contains("  sent        3\n  replies     3\n    3 from b\n"), "{said}");
-    assert!(said.contains("  refusals    0\n"), "{said}");
+    assert!(said.contains("  rejected    0\n"), "{said}");
     let mut told = String::new();
     while !told.contains("closed after 3 lines") {
         assert!(backend.said.read_line(&mut told).unwrap() > 0, "{told}");
     }
-    assert!(told.contains(" says: hello 2 from me\n"), "{told}");
+    assert!(told.contains(" sent: hello 2 from me\n"), "{told}");
 }
 
 #[test]
@@ -558,14 +558,14 @@ fn a_client_and_a_backend_that_cannot_begin_say_why_with_an_exit_code() {
     let dir = tempfile::tempdir().unwrap();
     let listening = format!("backend-server --listen {}", taken.address);
     let refused: [(&str, i32, &str); 9] = [
-        ("client --plain --count 1 --connect 127.0.0.1:1", 1, "no reply came"),
+        ("client --plain --count 1 --connect 127.0.0.1:1", 1, "no reply received"),
         (
             "client --certs nope --connect localhost:1",
             1,
-            "there is no nope/ca.crt; `tidegate certs --dir nope` makes it",
+            "nope/ca.crt does not exist; create it with `tidegate certs --dir nope`",
         ),
         ("client --connect localhost", 2, "`localhost` has no port"),
-        ("client --connect localhost:1 --interval 3s..1s", 2, "the second time is the shorter one"),
+        ("client --connect localhost:1 --interval 3s..1s", 2, "the range ends before it starts"),
         ("client --connect localhost:1 --cert a.crt", 2, "--key <FILE>"),
         (&listening, 1, "cannot listen on 127.0.0.1:"),
         ("backend-server --cert nope.crt --key nope.key", 1, "nope.crt cannot be read: "),
@@ -607,11 +607,11 @@ fn without_a_file_the_way_to_one_is_said_and_that_one_is_good() {
         assert!(both && said.lines().count() == 1, "{words}: {said}");
     }
     let (code, said, _) = typed("init --backend 127.0.0.1:1 --http", dir.path(), "");
-    assert!(code == Some(0) && said.ends_with("start with it: tidegate run lb.yaml\n"), "{said}");
+    assert!(code == Some(0) && said.ends_with("start the node with: tidegate run lb.yaml\n"), "{said}");
     let (code, said, _) = typed("-t", dir.path(), "");
     assert!(code == Some(0) && said.contains("lb.yaml is good"), "{said}");
     let (code, _, error) = typed("init", dir.path(), "");
-    assert!(code == Some(1) && error.contains("`--force` writes a new one"), "{error}");
+    assert!(code == Some(1) && error.contains("use `--force` to replace it"), "{error}");
     let (code, _, error) = typed("init a.yaml --keys b", dir.path(), "");
     assert!(code == Some(2) && error.contains("add `--cluster` or `--join HOST`"), "{error}");
 }
@@ -648,7 +648,7 @@ fn a_first_file_may_be_printed_and_an_url_is_answered_by_what_to_type() {
     assert!(code == Some(0), "{said}\n{file}");
     for (words, ours) in [
         ("init --backend http://10.0.0.1:8080/", "is a URL; write `10.0.0.1:8080`"),
-        ("init --join http://lb1:9900", "alone: `lb1`"),
+        ("init --join http://lb1:9900", "not a URL; use `lb1`"),
     ] {
         let (code, _, error) = typed(words, dir.path(), "");
         assert!(code == Some(2) && error.contains(ours), "{error}");
@@ -664,8 +664,8 @@ fn who_cannot_be_joined_is_named_and_the_file_written_all_the_same() {
     let held = ports::free_port([127, 0, 0, 1].into());
     let words = format!("init --join {there} --join 127.0.0.1:{held}");
     let (code, said, error) = typed(&words, dir.path(), "");
-    assert!(code == Some(0) && said.contains("lb.yaml is written"), "{said}{error}");
-    let want = format!("warning: 127.0.0.1:{held} cannot be joined now: nobody answers there");
+    assert!(code == Some(0) && said.contains("wrote lb.yaml"), "{said}{error}");
+    let want = format!("warning: cluster member 127.0.0.1:{held} is unreachable: cannot connect");
     assert!(error.contains(&want) && error.lines().count() == 1, "{error}");
     assert!(dir.path().join("lb.yaml").exists());
 }

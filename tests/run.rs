@@ -231,9 +231,9 @@ cluster: {{ bind_addr: \"127.0.0.1:0\" }}
         ("limits --clients --rule web", 0, "no client was refused"),
         ("limits --clients --rule wbe", 1, "did you mean `web`?"),
         ("config show --rule wbe", 1, "did you mean `web`?"),
-        ("connections --backend 127.0.0.1:2", 0, "no node has a backend `127.0.0.1:2` now"),
+        ("connections --backend 127.0.0.1:2", 0, "no node currently has a backend `127.0.0.1:2`"),
         ("connections --client 10.0.0.300", 1, "neither an address nor a network"),
-        ("limits --clients --client 10.0.0.300", 2, "neither an address nor a network"),
+        ("limits --clients --client 10.0.0.300", 2, "not a valid IP address or network"),
     ] {
         let mut command = Command::new(env!("CARGO_BIN_EXE_tidegate"));
         command.args(words.split(' ')).env("TIDEGATE_ADMIN", format!("127.0.0.1:{admin}"));
@@ -286,7 +286,7 @@ fn who_follows_the_events_of_a_node_goes_on_when_it_is_killed_and_starts_again()
     assert!(lines.try_recv().is_err(), "each is told once");
     let said = fs::read_to_string(&remarks).unwrap();
     assert_eq!(said.lines().count(), 2, "{said}");
-    assert!(said.contains("waiting until it is back") && said.contains("answers again"), "{said}");
+    assert!(said.contains("is not responding") && said.contains("reconnected"), "{said}");
 }
 
 /// A certificate of its own making for `localhost`, and its key.
@@ -566,7 +566,7 @@ rules:
     let _node = Node(command.spawn().unwrap());
     assert!(holds_within(SOON, || serves(listen) && reload(admin).status.success()));
     let said = || fs::read_to_string(&log).unwrap();
-    let once = || said().matches("this host does not have the address now").count() == 1;
+    let once = || said().matches("not assigned to this host yet").count() == 1;
     assert!(holds_within(SOON, once) && said().contains("listen=192.0.2.7:"), "{}", said());
 
     // Whoever is in front hears of it without a token.
@@ -608,9 +608,9 @@ fn a_check_finds_an_access_log_that_no_start_could_open() {
         (done.status.code(), String::from_utf8([done.stdout, done.stderr].concat()).unwrap())
     };
     let logs = dir.path().join("logs");
-    let absent = format!("there is no directory {0}; `mkdir -p {0}` makes it", logs.display());
+    let absent = format!("{0} does not exist; create it with `mkdir -p {0}`", logs.display());
     for (log, expected) in
-        [("logs/access.log", &*absent), (".", "is a directory; name a file in it")]
+        [("logs/access.log", &*absent), (".", "is a directory; specify a file")]
     {
         let (code, told) = said("check", log);
         assert!(code == Some(1) && told.contains(expected), "{told}");
@@ -650,7 +650,7 @@ rules: [{ listen: \"127.0.0.1:8001\", backends: [\"127.0.0.1:1\"] }]
     let (good, said) = check(&["--as", "nobody"]);
     assert!(!good);
     if fs::metadata(&file).unwrap().uid() != 0 {
-        assert!(said.contains("only root can"), "{said}");
+        assert!(said.contains("requires root"), "{said}");
         return;
     }
     assert!(said.contains("token cannot be read: Permission denied"), "{said}");
@@ -678,7 +678,7 @@ fn the_demo_warns_of_nothing_shows_every_backend_and_ends_in_order() {
         demo.arg("demo").stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut demo = Node(demo.spawn().unwrap());
         let guide = BufReader::new(demo.0.stdout.take().unwrap()).lines().map(Result::unwrap);
-        let ask = guide.skip_while(|line| !line.contains("any node answers")).nth(1).unwrap();
+        let ask = guide.skip_while(|line| !line.contains("a request to each node")).nth(1).unwrap();
         let mut answers: Vec<String> =
             ask.split("http://").skip(1).map(|address| answer(address.trim())).collect();
         answers.sort();
@@ -718,7 +718,7 @@ fn the_first_file_runs_at_once_also_from_standard_input() {
     let refused = reload(admin);
     assert_eq!(refused.status.code(), Some(1));
     let said = String::from_utf8(refused.stderr).unwrap();
-    assert!(said.contains("nothing to read again"), "{said}");
+    assert!(said.contains("cannot reload a configuration"), "{said}");
     node.told("-HUP");
     // Signals are taken in order: whoever is told afterwards finds what came of it.
     let good = || !status(admin).contains("config file") && status(admin).contains("ready");
@@ -766,7 +766,7 @@ fn a_service_manager_learns_how_the_node_is_and_that_it_lives() {
     node.told("-HUP");
     manager.hears("RELOADING=1");
     let told = manager.hears("READY=1");
-    assert!(told.contains("refused: ") && told.contains("lb.yaml:1:8"), "{told}");
+    assert!(told.contains("rejected: ") && told.contains("lb.yaml:1:8"), "{told}");
     manager.hears("WATCHDOG=1");
 
     let _client = TcpStream::connect(("127.0.0.1", listen)).unwrap();

@@ -16,7 +16,7 @@ use super::running::{Format, ViewArgs, client, view};
 pub(super) struct NodeScopeArgs {
     #[command(flatten)]
     pub(super) view: ViewArgs,
-    /// Show every node of the cluster, with totals, and name the nodes that did not respond
+    /// Show every node in the cluster, with totals, and list the nodes that did not respond
     #[arg(long)]
     all_nodes: bool,
 }

@@ -16,7 +16,7 @@ const PATH: &str = "/api/v1/backends";
 pub(super) struct BackendsArgs {
     #[command(flatten)]
     view: ViewArgs,
-    /// Only those of this rule and its routes (`web`), or of one route (`web/api`)
+    /// Show only the backends of this rule and its routes (`web`), or of one route (`web/api`)
     #[arg(long, value_name = "RULE")]
     rule: Option<String>,
 }

@@ -21,26 +21,26 @@ use tidegate::node::bench::{self, BenchPlan, BenchTls, Report, Request, Work};
 use super::console::{Fault, block_on, failed, is_dumb, print, stop_signal};
 use super::running::{Format, JsonArgs, duration};
 
-/// What is measured
+/// The benchmark to run.
 #[derive(Clone, Debug, Subcommand)]
 pub(super) enum BenchCommand {
-    /// Requests of HTTP, and how long their answers take
+    /// Measure HTTP request rate and latency
     Http(HttpArgs),
-    /// Bytes there and back on kept connections: `backend-server --echo` or `bench sink --answer` is
-    /// the other end
+    /// Measure round-trip time to an echo server. Use `backend-server --echo` or `bench sink
+    /// --answer` as the server
     #[command(visible_alias = "ping")]
     Echo(EchoArgs),
-    /// New connections, each closed at once
+    /// Measure the connection rate by opening and immediately closing connections
     Connect(ConnectArgs),
-    /// Send as much as the path takes, to an address or to whoever connects
+    /// Measure upload throughput by sending data as fast as possible
     Source(BulkArgs),
-    /// Take as much as comes, from an address or from whoever connects
+    /// Measure download throughput by receiving data as fast as possible
     Sink(SinkArgs),
 }
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct HttpArgs {
-    /// What to ask for, for example http://127.0.0.1:8080/
+    /// Request this URL, for example http://127.0.0.1:8080/
     #[arg(value_parser = url)]
     url: Url,
     #[command(flatten)]
@@ -49,25 +49,25 @@ pub(super) struct HttpArgs {
     rate: RateArgs,
     #[command(flatten)]
     trust: TrustArgs,
-    /// Method [default: GET, with a body POST]
+    /// Set the request method [default: GET, or POST with a body]
     #[arg(short = 'X', long, value_name = "METHOD")]
     method: Option<http::Method>,
-    /// `Name: value`. May be repeated
+    /// Add a request header, as `Name: value`. May be repeated
     #[arg(short = 'H', long = "header", value_name = "HEADER", value_parser = Request::parse_header)]
     headers: Vec<(http::HeaderName, http::HeaderValue)>,
-    /// The body, or @FILE that holds it
+    /// Send this request body, or read it from a file with @FILE
     #[arg(long, value_name = "TEXT", conflicts_with = "size")]
     body: Option<String>,
-    /// A body of so many bytes
+    /// Send a generated request body of this size
     #[arg(long, value_name = "SIZE", value_parser = size)]
     size: Option<usize>,
-    /// A new connection for each request
+    /// Open a new connection for each request
     #[arg(long, conflicts_with = "http2")]
     no_keepalive: bool,
-    /// By HTTP/2: as TLS agrees, or from the first byte on in the clear
+    /// Use HTTP/2, negotiated by ALPN over TLS or with prior knowledge (h2c) otherwise
     #[arg(long)]
     http2: bool,
-    /// Requests at a time on each connection
+    /// Set the number of concurrent streams per HTTP/2 connection
     #[arg(long, value_name = "NUMBER", default_value_t = 1, requires = "http2",
         value_parser = clap::value_parser!(u16).range(1..=1000))]
     streams: u16,
@@ -75,13 +75,13 @@ pub(super) struct HttpArgs {
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct EchoArgs {
-    /// Where the echo is: directly, or behind a rule
+    /// Connect to this echo server, or to a rule that proxies to it
     #[arg(value_name = "HOST:PORT")]
     to: Endpoint,
-    /// Bytes there, and as many back
+    /// Set the message size
     #[arg(long, value_name = "SIZE", default_value = "64", value_parser = size)]
     size: usize,
-    /// A new connection for each
+    /// Open a new connection for each message
     #[arg(long)]
     no_keepalive: bool,
     #[command(flatten)]
@@ -94,10 +94,10 @@ pub(super) struct EchoArgs {
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct ConnectArgs {
-    /// Where to connect to
+    /// Connect to this address
     #[arg(value_name = "HOST:PORT")]
     to: Endpoint,
-    /// Close by a reset: no port waits for a minute
+    /// Close connections with a TCP reset, which avoids TIME_WAIT
     #[arg(long)]
     reset: bool,
     #[command(flatten)]
@@ -110,13 +110,13 @@ pub(super) struct ConnectArgs {
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct BulkArgs {
-    /// The other end
+    /// Connect to this address
     #[arg(value_name = "HOST:PORT", required_unless_present = "listen")]
     to: Option<Endpoint>,
-    /// Bytes that are written or read at once
+    /// Set the size of each read or write
     #[arg(long, value_name = "SIZE", default_value = "128KiB", value_parser = size)]
     size: usize,
-    /// Bytes a second over all connections [default: as many as there is room for]
+    /// Limit the total rate, in bytes per second [default: unlimited]
     #[arg(short, long, value_name = "SIZE", value_parser = parse_size)]
     rate: Option<u64>,
     #[command(flatten)]
@@ -131,41 +131,42 @@ pub(super) struct BulkArgs {
 pub(super) struct SinkArgs {
     #[command(flatten)]
     bulk: BulkArgs,
-    /// Send back what comes, for `bench echo`
+    /// Echo received data back, as a server for `bench echo`
     #[arg(long, requires = "listen", conflicts_with = "to")]
     answer: bool,
 }
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct ListenArgs {
-    /// Wait for connections here instead, and report when the last one has ended
+    /// Listen on this address instead of connecting, and print a report when the last connection
+    /// closes
     #[arg(long, value_name = "ADDRESS", value_parser = super::trying::listen_address,
         conflicts_with_all = ["to", "rate", "connections", "duration", "warmup", "timeout", "tls", "ca",
             "insecure", "server_name", "resume"])]
     listen: Option<SocketAddr>,
-    /// End after the first report
+    /// Exit after the first report
     #[arg(long, requires = "listen", conflicts_with = "to")]
     once: bool,
 }
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct LoadArgs {
-    /// At the same time [default: 50, of bulk 1]
+    /// Set the number of concurrent connections [default: 50, or 1 for source and sink]
     #[arg(short, long, value_name = "NUMBER", value_parser = connections)]
     connections: Option<usize>,
-    /// How long to measure
+    /// Measure for this long
     #[arg(short, long, value_name = "TIME", default_value = "10s", value_parser = time)]
     duration: Duration,
-    /// How long to run before anything counts
+    /// Run for this long before measuring
     #[arg(long, value_name = "TIME", default_value = "0s", value_parser = parse_time)]
     warmup: Duration,
-    /// Of this command [default: one for each CPU, but not more than connections]
+    /// Set the number of threads [default: one per CPU, at most one per connection]
     #[arg(short, long, value_name = "NUMBER", value_parser = clap::value_parser!(u16).range(1..=1024))]
     threads: Option<u16>,
-    /// What takes longer has failed
+    /// Count an operation as failed if it takes longer than this
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = time)]
     timeout: Duration,
-    /// For people, or one line of JSON
+    /// Print a table or one line of JSON
     #[arg(long, value_enum, default_value_t = Format::Table, default_value_if("json", "true", "json"))]
     format: Format,
     #[command(flatten)]
@@ -174,15 +175,15 @@ pub(super) struct LoadArgs {
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct RateArgs {
-    /// So many a second over all connections, each timed from its planned moment on [default: as many as
-    /// there are answers]
+    /// Start this many operations per second in total, and measure latency from each scheduled
+    /// start [default: as fast as the server responds]
     #[arg(short, long, value_name = "NUMBER", value_parser = rate)]
     rate: Option<f64>,
 }
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct TlsArgs {
-    /// Over TLS
+    /// Connect with TLS
     #[arg(long)]
     tls: bool,
     #[command(flatten)]
@@ -191,22 +192,22 @@ pub(super) struct TlsArgs {
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct TrustArgs {
-    /// Who must have signed the server's certificate [default: the system's authorities]
+    /// Verify the server certificate against this CA file [default: the system trust store]
     #[arg(long, value_name = "FILE", conflicts_with = "insecure")]
     ca: Option<PathBuf>,
-    /// Take any certificate
+    /// Skip verification of the server certificate
     #[arg(long)]
     insecure: bool,
-    /// The name that the server must prove [default: HOST]
+    /// Use this name for SNI and certificate verification [default: HOST]
     #[arg(long, value_name = "NAME")]
     server_name: Option<String>,
-    /// The certificate to show; of a listening end its own, with which it speaks TLS
+    /// Present this client certificate. With `--listen`, serve TLS with this certificate
     #[arg(long, value_name = "FILE", requires = "key")]
     cert: Option<PathBuf>,
-    /// The certificate's key
+    /// Read the certificate's private key from this file
     #[arg(long, value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
-    /// Resume sessions of TLS; otherwise every handshake is a full one
+    /// Resume TLS sessions instead of performing a full handshake each time
     #[arg(long)]
     resume: bool,
 }
@@ -216,7 +217,7 @@ fn url(text: &str) -> Result<Url, String> {
     let has_scheme = text.split_once("://").is_some_and(|(scheme, _)| is_scheme(scheme));
     let text = &if has_scheme { text.to_owned() } else { format!("http://{text}") };
     let header = |why| match text.contains('@') {
-        true => format!("{why}; `--header 'Authorization: Basic …'` sends one"),
+        true => format!("{why}; to send credentials, use `--header 'Authorization: Basic …'`"),
         false => why,
     };
     text.parse().map_err(header)
@@ -226,31 +227,31 @@ fn parse_time(text: &str) -> Result<Duration, String> {
     let time = duration(text)?;
     match time <= Duration::from_secs(24 * 3600) {
         true => Ok(time),
-        false => Err("write a day at most".to_owned()),
+        false => Err("must be at most 24h".to_owned()),
     }
 }
 
 fn time(text: &str) -> Result<Duration, String> {
     let time = parse_time(text)?;
-    if time.is_zero() { Err("write more than nothing".to_owned()) } else { Ok(time) }
+    if time.is_zero() { Err("must be greater than zero".to_owned()) } else { Ok(time) }
 }
 
 fn size(text: &str) -> Result<usize, String> {
     match parse_size(text)? {
-        0 => Err("write at least 1".to_owned()),
-        size if size > MOST_SIZE => Err(format!("write {} MiB at most", MOST_SIZE >> 20)),
+        0 => Err("must be at least 1".to_owned()),
+        size if size > MOST_SIZE => Err(format!("must be at most {} MiB", MOST_SIZE >> 20)),
         size => usize::try_from(size).map_err(|error| error.to_string()),
     }
 }
 
 fn connections(text: &str) -> Result<usize, String> {
     let number = text.parse().ok().filter(|number| (1..=MOST_CONNECTIONS).contains(number));
-    number.ok_or_else(|| format!("write a number from 1 to {MOST_CONNECTIONS}"))
+    number.ok_or_else(|| format!("expected a number from 1 to {MOST_CONNECTIONS}"))
 }
 
 fn rate(text: &str) -> Result<f64, String> {
     let rate = text.parse().ok().filter(|rate| (0.001..=1e8).contains(rate));
-    rate.ok_or_else(|| "write a number from 0.001 to 100000000".to_owned())
+    rate.ok_or_else(|| "expected a number from 0.001 to 100000000".to_owned())
 }
 
 pub(super) fn run(command: BenchCommand) -> Result<(), Fault> {
@@ -287,12 +288,12 @@ fn http(args: HttpArgs) -> Result<(), Fault> {
         false => http::Method::POST,
     });
     if method == http::Method::CONNECT {
-        return Err(Fault::Usage("CONNECT asks for a tunnel; use `bench echo`".to_owned()));
+        return Err(Fault::Usage("the CONNECT method is not supported; use `bench echo`".to_owned()));
     }
     let tls = match args.url.tls {
         true => Some(args.trust.read()?),
         false if args.trust.is_given() => {
-            return Err(Fault::Usage("certificates are for TLS: write `https://`".to_owned()));
+            return Err(Fault::Usage("TLS options require an `https://` URL".to_owned()));
         }
         false => None,
     };
@@ -318,7 +319,7 @@ fn bulk(args: BulkArgs, work: Work, role: Role) -> Result<(), Fault> {
         return listen(address, &args, role);
     }
     // Clap asks for one of the two.
-    let to = args.to.ok_or_else(|| Fault::Usage("write an address, or `--listen`".to_owned()))?;
+    let to = args.to.ok_or_else(|| Fault::Usage("specify an address or `--listen`".to_owned()))?;
     let rate = args.rate.map(|rate| rate as f64 / args.size as f64);
     measure(&args.load, to, args.tls.read()?, rate, work)
 }
@@ -328,7 +329,7 @@ impl TlsArgs {
         match self.tls {
             true => self.trust.read().map(Some),
             false if self.trust.is_given() => {
-                Err(Fault::Usage("certificates are for TLS: add `--tls`".to_owned()))
+                Err(Fault::Usage("TLS options have no effect on a plaintext connection; add `--tls`".to_owned()))
             }
             false => Ok(None),
         }
@@ -385,9 +386,9 @@ fn measure(
     match report.came_through() {
         true => Ok(()),
         false if report.completed > 0 => {
-            Err(Fault::Failed("no answer had a status below 400".to_owned()))
+            Err(Fault::Failed("no response had a status below 400".to_owned()))
         }
-        false => Err(Fault::Failed("nothing came through".to_owned())),
+        false => Err(Fault::Failed("no operation succeeded".to_owned())),
     }
 }
 
@@ -407,7 +408,7 @@ fn listen(address: SocketAddr, args: &BulkArgs, role: Role) -> Result<(), Fault>
         })?;
         let end = Arc::new(bound);
         let mut stopped = std::pin::pin!(stop_signal().map_err(failed)?);
-        tell(&format!("listens on {}\n", end.address().map_err(failed)?));
+        tell(&format!("listening on {}\n", end.address().map_err(failed)?));
         let line = StatusLine::new();
         let mut came = false;
         loop {
@@ -428,7 +429,7 @@ fn listen(address: SocketAddr, args: &BulkArgs, role: Role) -> Result<(), Fault>
         }
         match came {
             true => Ok(()),
-            false => Err(Fault::Failed("nothing came through".to_owned())),
+            false => Err(Fault::Failed("no data was transferred".to_owned())),
         }
     })
 }

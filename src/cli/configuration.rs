@@ -6,8 +6,8 @@ use clap::Args;
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct ConfigArgs {
-    /// The configuration: a file, a directory of `*.yaml` files, or `-` for standard input, where
-    /// relative paths begin in the working directory
+    /// Read the configuration from a file, a directory of `*.yaml` files, or standard input (`-`).
+    /// With standard input, relative paths are resolved against the working directory
     #[arg(short, long, visible_short_alias = 'f', value_name = "FILE", default_value = "lb.yaml")]
     pub(super) config: PathBuf,
 }
@@ -17,7 +17,7 @@ pub(super) struct ConfigArgs {
 pub(super) struct FileArgs {
     #[command(flatten)]
     pub(super) named: ConfigArgs,
-    /// The configuration, without the option
+    /// Read the configuration from FILE, like `--config`
     #[arg(value_name = "FILE", conflicts_with = "config")]
     pub(super) file: Option<PathBuf>,
 }
@@ -32,8 +32,8 @@ impl FileArgs {
 pub(super) struct RunArgs {
     #[command(flatten)]
     pub(super) at: FileArgs,
-    /// Keep the configuration here whenever it is good, with the files that it names, and start with
-    /// what is kept when it is not
+    /// Save each valid configuration and the files it references in this directory, and fall back
+    /// to that copy if the configuration is invalid at startup
     #[arg(long, value_name = "DIRECTORY")]
     pub(super) last_good: Option<PathBuf>,
 }
@@ -42,7 +42,7 @@ pub(super) struct RunArgs {
 pub(super) struct CheckArgs {
     #[command(flatten)]
     pub(super) at: FileArgs,
-    /// Read the files by the rights of this user, as the node will: for root
+    /// Check file access with this user's permissions (requires root)
     #[arg(long = "as", value_name = "USER")]
     pub(super) user: Option<String>,
 }

@@ -19,10 +19,10 @@ pub(super) struct ConnectionsArgs {
     command: Option<ConnectionsCommand>,
     #[command(flatten)]
     which: FilterArgs,
-    /// What comes first: the most bytes, or age
+    /// Sort connections by this value
     #[arg(long, value_enum, default_value_t = Sort::Bytes)]
     sort: Sort,
-    /// The most that are shown; 0 counts them
+    /// Show at most this many connections; 0 prints only the count
     #[arg(long, visible_alias = "top", value_name = "NUMBER", default_value_t = 50)]
     limit: u16,
     #[command(flatten)]
@@ -31,17 +31,18 @@ pub(super) struct ConnectionsArgs {
 
 #[derive(Clone, Debug, Subcommand)]
 enum ConnectionsCommand {
-    /// End live connections, on every node. Clients may connect again: `tidegate ban` keeps them out
+    /// Close matching connections on every node. Clients can reconnect; use `tidegate ban` to block
+    /// them
     Kill(KillArgs),
 }
 
 #[derive(Args, Clone, Debug)]
 struct KillArgs {
-    /// The connection of this id
+    /// Close the connection with this ID
     id: Option<String>,
     #[command(flatten)]
     which: FilterArgs,
-    /// Even if that is every live connection
+    /// Skip the confirmation when every open connection matches
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -50,16 +51,16 @@ struct KillArgs {
 
 #[derive(Args, Clone, Debug)]
 struct FilterArgs {
-    /// Those of a client: an address or a network
+    /// Select connections from this client IP address or network
     #[arg(long, value_name = "ADDRESS")]
     client: Option<String>,
-    /// Those to a backend, as configured or by address: 10.0.0.7:8081
+    /// Select connections to this backend, by configured name or address, for example 10.0.0.7:8081
     #[arg(long, value_name = "ADDRESS")]
     backend: Option<String>,
-    /// Those of a rule
+    /// Select connections accepted by this rule
     #[arg(long, value_name = "NAME")]
     rule: Option<String>,
-    /// Of the node that is asked alone
+    /// Select connections on the queried node only
     #[arg(long)]
     local: bool,
 }
@@ -140,7 +141,7 @@ pub(super) fn run(args: &ConnectionsArgs) -> Result<(), Fault> {
 fn kill(args: &KillArgs) -> Result<(), Fault> {
     let filter = args.which.filter(args.id.as_deref());
     if filter == ConnectionFilter::default() {
-        let what = "name which connections to end: an id, `--client`, `--backend` or `--rule`";
+        let what = "specify which connections to close: an ID, `--client`, `--backend` or `--rule`";
         return Err(Fault::Usage(what.to_owned()));
     }
     let (client, everywhere) = (client(&args.node)?, !args.which.local);
@@ -148,9 +149,9 @@ fn kill(args: &KillArgs) -> Result<(), Fault> {
         && args.id.is_none()
         && let Some(all) = block_on(every_one(&client, &filter, everywhere))??
     {
-        let what = format!("these are all {all} live connections");
+        let what = format!("this would close all {all} open connections");
         if !(io::stdin().is_terminal() && io::stderr().is_terminal()) {
-            return Err(Fault::Failed(format!("{what}; add `--force` if that is meant")));
+            return Err(Fault::Failed(format!("{what}; add `--force` to proceed")));
         }
         if !confirmed(&what).map_err(failed)? {
             return Err(Fault::Failed("nothing was changed".to_owned()));
@@ -163,7 +164,7 @@ fn kill(args: &KillArgs) -> Result<(), Fault> {
     // One that has its id was found, and no other node has it.
     match killed.missing.is_empty() || args.id.is_some() && ended > 0 {
         true => Ok(()),
-        false => Err(Fault::Failed("not every node has carried out the order".to_owned())),
+        false => Err(Fault::Failed("some nodes did not confirm the command".to_owned())),
     }
 }
 

@@ -25,7 +25,7 @@ pub(super) fn print(text: &str) -> Result<(), Fault> {
     let mut out = io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            Err(Fault::Failed(format!("cannot write the answer: {error}")))
+            Err(Fault::Failed(format!("cannot write to standard output: {error}")))
         }
         _ => Ok(()),
     }
@@ -38,7 +38,7 @@ pub(super) fn remark(text: std::fmt::Arguments<'_>) {
 
 /// Asks whoever sits at the terminal.
 pub(super) fn confirmed(what: &str) -> io::Result<bool> {
-    write!(io::stderr(), "{}. Do it all the same? [y/N] ", masked_lines(what))?;
+    write!(io::stderr(), "{}. Continue? [y/N] ", masked_lines(what))?;
     let mut answer = String::new();
     io::stdin().read_line(&mut answer)?;
     Ok(["y", "yes"].contains(&answer.trim().to_ascii_lowercase().as_str()))

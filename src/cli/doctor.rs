@@ -15,12 +15,12 @@ const USUAL: [&str; 2] = ["lb.yaml", "/etc/tidegate/lb.yaml"];
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct DoctorArgs {
-    /// The configuration of the node [default: lb.yaml, or /etc/tidegate/lb.yaml]
+    /// Check this configuration file [default: lb.yaml, or /etc/tidegate/lb.yaml]
     #[arg(short, long, visible_short_alias = 'f', value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(flatten)]
     node: NodeArgs,
-    /// For people, or for programs
+    /// Print text or JSON
     #[arg(long, value_enum, default_value_t = Format::Table, default_value_if("json", "true", "json"))]
     format: Format,
     #[command(flatten)]

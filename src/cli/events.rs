@@ -24,16 +24,16 @@ const AGAIN: Duration = Duration::from_secs(1);
 pub(super) struct EventArgs {
     #[command(flatten)]
     node: NodeArgs,
-    /// Go on with what happens from now on, also while the node restarts
+    /// Keep printing new events, and reconnect if the node restarts
     #[arg(long, short)]
     follow: bool,
-    /// How far back
+    /// Show events from this far back
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = duration)]
     since: Duration,
-    /// Only events of this kind: `backend_down`, `node_failed`, …; may be given several times
+    /// Show only events of this kind, such as `backend_down` or `node_failed`. May be repeated
     #[arg(long, value_name = "KIND", value_delimiter = ',')]
     kind: Vec<String>,
-    /// For people, or one JSON object a line
+    /// Print text or one JSON object per line
     #[arg(long, value_enum, default_value_t = Format::Table, default_value_if("json", "true", "json"))]
     format: Format,
     #[command(flatten)]
@@ -59,7 +59,7 @@ async fn read(args: &EventArgs, client: &Client) -> Result<(), Fault> {
             Ok((_, events)) => events,
             Err(error) if args.follow && place.starts_with("after") && passes(&error) => {
                 if !std::mem::replace(&mut away, true) {
-                    remark(format_args!("the node does not answer; waiting until it is back"));
+                    remark(format_args!("the node is not responding; retrying"));
                 }
                 sleep(AGAIN).await;
                 continue;
@@ -67,14 +67,14 @@ async fn read(args: &EventArgs, client: &Client) -> Result<(), Fault> {
             Err(error) => return Err(failed(error)),
         };
         if std::mem::take(&mut away) {
-            remark(format_args!("it answers again"));
+            remark(format_args!("reconnected to the node"));
         }
         if events.left_off > 0 {
-            remark(format_args!("{} older events are no longer kept", events.left_off));
+            remark(format_args!("{} older events are no longer available", events.left_off));
         }
         // Said once for as long as it lasts.
         for NodeMissing { node, why } in events.missing.iter().filter(|of| !missing.contains(*of)) {
-            remark(format_args!("events of {node} are missing: it {why}"));
+            remark(format_args!("events from {node} are missing: it {why}"));
         }
         for event in &events.events {
             print(&written(event, args.format)?)?;

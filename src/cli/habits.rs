@@ -14,75 +14,83 @@ use super::running::duration;
 const COMMANDS: &[(&[&str], &str)] = &[
     (
         &["start", "serve", "up", "daemon"],
-        "`tidegate run FILE` runs a node in the foreground, `systemctl start tidegate` the service",
+        "use `tidegate run FILE` to run a node in the foreground, or `systemctl start \
+         tidegate` to start the service",
     ),
     (
         &["stop", "quit", "shutdown", "down"],
-        "`tidegate leave` drains a node and ends it, `systemctl stop tidegate` the service",
+        "use `tidegate leave` to shut down a node gracefully, or `systemctl stop tidegate` to \
+         stop the service",
     ),
     (
         &["restart"],
-        "`systemctl restart tidegate` restarts the service; for a changed file `tidegate reload` is enough",
+        "use `systemctl restart tidegate` to restart the service, or `tidegate reload` to \
+         apply a configuration change",
     ),
     (
         &["validate", "configtest", "checkconfig", "test", "verify", "lint", "adapt", "fmt"],
-        "`tidegate check FILE` names every fault of a configuration",
+        "use `tidegate check FILE` to validate a configuration",
     ),
     (
         &["reopen", "rotate", "refresh"],
-        "`tidegate reload` reads the configuration and opens logs anew",
+        "use `tidegate reload` to reload the configuration and reopen the access log",
     ),
     (
         &["show", "stat", "stats", "info", "ps", "ls", "list", "get"],
-        "`tidegate status` shows one node, `tidegate rules` the traffic; also `members`, `backends`, `limits`, `bans`",
+        "use `tidegate status` for one node or `tidegate rules` for traffic; see also \
+         `members`, `backends`, `limits` and `bans`",
     ),
-    (&["nodes", "peers", "cluster"], "`tidegate members` shows the cluster"),
+    (&["nodes", "peers", "cluster"], "use `tidegate members` to list the nodes"),
     (
         &["servers", "upstreams", "upstream"],
-        "`tidegate backends` shows them, `tidegate backend` changes them",
+        "use `tidegate backends` to list backends, or `tidegate backend` to change them",
     ),
-    (&["disable"], "`tidegate drain BACKEND` sends it no new connections"),
-    (&["enable"], "`tidegate undrain BACKEND` takes it in again"),
+    (&["disable"], "use `tidegate drain BACKEND` to stop sending it new connections"),
+    (&["enable"], "use `tidegate undrain BACKEND` to return it to service"),
     (
         &["set"],
-        "`tidegate backend weight BACKEND WEIGHT` sets a weight, `tidegate drain BACKEND` takes it out",
+        "use `tidegate backend weight BACKEND WEIGHT` to set a weight, or `tidegate drain \
+         BACKEND` to drain a backend",
     ),
-    (&["block", "deny"], "`tidegate ban CLIENT` refuses a client on every node"),
-    (&["unblock", "allow"], "`tidegate unban CLIENT` lifts a ban"),
-    (&["join"], "`tidegate init FILE --join HOST` writes the file of a node that joins a cluster"),
+    (&["block", "deny"], "use `tidegate ban CLIENT` to block a client on every node"),
+    (&["unblock", "allow"], "use `tidegate unban CLIENT` to remove a ban"),
+    (&["join"], "use `tidegate init FILE --join HOST` to write a configuration that joins a cluster"),
     (
         &["new", "create", "setup", "configure", "reverse-proxy"],
-        "`tidegate init FILE --backend HOST:PORT` writes a configuration to begin with",
+        "use `tidegate init FILE --backend HOST:PORT` to write a starter configuration",
     ),
-    (&["ping", "ready", "live", "healthcheck"], "`tidegate health` says whether a node is ready"),
+    (&["ping", "ready", "live", "healthcheck"], "use `tidegate health` to check readiness"),
     (
         &["diagnose", "debug", "troubleshoot"],
-        "`tidegate doctor` finds what is wrong with a machine and its cluster",
+        "use `tidegate doctor` to diagnose the host and the cluster",
     ),
     (
         &["log", "logs", "journal"],
-        "the log is on standard error; of the service, `journalctl -u tidegate` shows it",
+        "tidegate logs to standard error; for the service, use `journalctl -u tidegate`",
     ),
-    (&["version"], "`tidegate --version` tells it"),
-    (&["watch"], "`tidegate top` shows the cluster live, `tidegate events --follow` what happens"),
+    (&["version"], "use `tidegate --version`"),
+    (&["watch"], "use `tidegate top` to monitor the cluster, or `tidegate events --follow` to stream \
+         events"),
     (
         &["dashboard", "ui", "web"],
-        "a browser shows it at the admin listener, http://127.0.0.1:9900/ unless `admin.listen` says another",
+        "open the admin listener in a browser (`admin.listen`, by default \
+         http://127.0.0.1:9900/)",
     ),
-    (&["metrics"], "Prometheus reads them at /metrics of the admin listener"),
+    (&["metrics"], "the admin listener serves Prometheus metrics at /metrics"),
 ];
 
 /// The same for options without a command.
 const OPTIONS: &[(&[&str], &str)] = &[
     (
         &["-D", "-W", "-Ws", "-db", "-p", "-g", "-d", "--daemon"],
-        "`tidegate run FILE` stays in the foreground; `systemctl start tidegate` runs the service",
+        "`tidegate run FILE` always runs in the foreground; use `systemctl start tidegate` to \
+         run it as a service",
     ),
     (
         &["-sf", "-st", "-x"],
-        "one process stays: `tidegate reload` takes a changed file and drops no connection",
+        "use `tidegate reload` to apply a configuration change without dropping connections",
     ),
-    (&["-T", "-q"], "`tidegate -t` checks a configuration and says what it would do"),
+    (&["-T", "-q"], "use `tidegate -t` to validate and summarize a configuration"),
 ];
 
 /// The words after the program's name as ours: `-c -f FILE` of HAProxy checks, and `-t` may have its
@@ -121,10 +129,10 @@ pub(super) fn hint(error: &clap::Error, words: &[OsString]) -> Option<String> {
     if first == "-s" {
         // nginx -s SIGNAL
         let ours = match words.get(2).and_then(|word| word.to_str()) {
-            Some("stop" | "quit") => "`tidegate leave` drains a node and ends it",
-            _ => "`tidegate reload` reads the configuration and opens the access log anew",
+            Some("stop" | "quit") => "use `tidegate leave` to shut down a node gracefully",
+            _ => "use `tidegate reload` to reload the configuration and reopen the access log",
         };
-        return Some(format!("there is no `-s` here: {ours}"));
+        return Some(format!("`-s` is not supported: {ours}"));
     }
     let mut typed = words[1..].iter().filter_map(|word| word.to_str());
     let found = match first.starts_with('-') {
@@ -132,7 +140,7 @@ pub(super) fn hint(error: &clap::Error, words: &[OsString]) -> Option<String> {
         false => find(COMMANDS, first).map(|ours| (first, ours)),
     };
     if let Some((theirs, ours)) = found {
-        return Some(format!("there is no `{theirs}` here: {ours}"));
+        return Some(format!("`{theirs}` is not supported: {ours}"));
     }
     let kinds = [ContextKind::InvalidArg, ContextKind::InvalidSubcommand];
     let behind = kinds.into_iter().find_map(|kind| match error.get(kind) {
@@ -148,7 +156,8 @@ pub(super) fn hint(error: &clap::Error, words: &[OsString]) -> Option<String> {
         _ => false,
     };
     (wrong && is_plain(first) && names_a_configuration(first)).then(|| {
-        format!("`{first}` is no command: `tidegate run {first}` runs that file, `tidegate check {first}` checks it")
+        format!("`{first}` is not a command: use `tidegate run {first}` to run that file, or \
+             `tidegate check {first}` to validate it")
     })
 }
 
@@ -164,16 +173,16 @@ fn misplaced(word: &str, words: &[OsString]) -> Option<String> {
     }
     let path = path.join(" ");
     let ours = match (&*path, word) {
-        ("config", "check" | "validate" | "test") => "`tidegate check FILE` names every fault",
-        ("backend", "list" | "ls" | "show" | "status") => "`tidegate backends` shows them",
+        ("config", "check" | "validate" | "test") => "use `tidegate check FILE` to validate a configuration",
+        ("backend", "list" | "ls" | "show" | "status") => "use `tidegate backends` to list backends",
         _ => "",
     };
     if !ours.is_empty() {
-        return Some(format!("there is no `{path} {word}` here: {ours}"));
+        return Some(format!("`{path} {word}` is not supported: {ours}"));
     }
     let plain = !word.starts_with('-') && is_plain(word);
     if path == "reload" && (plain || ["-c", "-f", "--config"].contains(&word)) {
-        let ours = "reads the file that the node was started with: leave the rest out";
+        let ours = "takes no configuration file: it rereads the file that the node was started with";
         return Some(format!("`tidegate reload` {ours}"));
     }
     let is_client = word.parse::<IpNet>().is_ok() || word.parse::<IpAddr>().is_ok();
@@ -181,14 +190,14 @@ fn misplaced(word: &str, words: &[OsString]) -> Option<String> {
         _ if !plain => return None,
         "ban" if duration(word).is_ok() => "for",
         _ if command.get_positionals().next().is_some() => {
-            return Some(format!("`tidegate {path}` takes one at a time: once more for `{word}`"));
+            return Some(format!("`tidegate {path}` takes one target at a time: run it again for `{word}`"));
         }
         _ if is_client => "client",
         _ if word.contains(':') => "backend",
         _ => "rule",
     };
     let is_there = command.get_arguments().any(|one| one.get_long() == Some(option));
-    is_there.then(|| format!("there is no place for `{word}` alone: write `--{option} {word}`"))
+    is_there.then(|| format!("unexpected argument `{word}`: use `--{option} {word}`"))
 }
 
 /// Whether `word` can stand within a message.

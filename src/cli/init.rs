@@ -22,31 +22,35 @@ const PATIENCE: Duration = Duration::from_secs(3);
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct InitArgs {
-    /// The file to write; `-` prints it
+    /// Write the configuration to this file, or to standard output with `-`
     #[arg(value_name = "FILE", default_value = "lb.yaml")]
     file: PathBuf,
-    /// Where clients come to
+    /// Accept clients on this address
     #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0:8080", value_parser = listen_address)]
     listen: SocketAddr,
-    /// A server that they are led to; may be repeated. Without one the node answers by itself
+    /// Proxy to this backend. May be repeated. Without a backend, the node serves a placeholder
+    /// response
     #[arg(long = "backend", value_name = "HOST:PORT")]
     backends: Vec<Endpoint>,
-    /// Read HTTP: routes by host and path, limits by request, retries
+    /// Proxy HTTP instead of TCP, which enables routing by host and path, request rate limits and
+    /// retries
     #[arg(long)]
     http: bool,
-    /// The first node of a cluster
+    /// Configure the first node of a new cluster
     #[arg(long)]
     cluster: bool,
-    /// Join the cluster of this member (default port 9090); may be repeated. Rules are not copied
+    /// Join the cluster through this member (default port 9090). May be repeated. Rules are not
+    /// copied
     #[arg(long, value_name = "HOST[:PORT]", value_parser = member)]
     join: Vec<Endpoint>,
-    /// What the node is called in the cluster [default: the host's name]
+    /// Set the node's name in the cluster [default: the hostname and gossip port, such as lb1:9090]
     #[arg(long, value_name = "NAME")]
     node_name: Option<String>,
-    /// The cluster's keys; they are copied beside FILE [default: cluster.keys beside FILE, if it is there]
+    /// Copy this gossip key file to the configuration's directory and use it [default: cluster.keys
+    /// in that directory, if it exists]
     #[arg(long, value_name = "FILE")]
     keys: Option<PathBuf>,
-    /// Write even if FILE is there: the old one stays beside it
+    /// Overwrite an existing file and keep a backup of it
     #[arg(long)]
     force: bool,
 }
@@ -57,7 +61,7 @@ fn listen_address(text: &str) -> Result<SocketAddr, &'static str> {
     let all = |port| SocketAddr::from(([0, 0, 0, 0], port));
     text.parse()
         .or_else(|_| port.parse().map(all))
-        .map_err(|_| "write an address and a port, for example `0.0.0.0:8080` or `[::1]:8080`, or the port alone")
+        .map_err(|_| "expected a port, or an address and port such as `0.0.0.0:8080` or `[::1]:8080`")
 }
 
 fn member(text: &str) -> Result<Endpoint, String> {
@@ -66,7 +70,7 @@ fn member(text: &str) -> Result<Endpoint, String> {
     }
     if let Some((_, rest)) = text.split_once("://") {
         let host = rest.split(['/', ':', '?']).next().unwrap_or_default();
-        return Err(format!("write the node's address or name alone: `{host}`"));
+        return Err(format!("expected a hostname or IP address, not a URL; use `{host}`"));
     }
     let read = match text.parse() {
         Err(EndpointError::NoPort(_)) => format!("{text}:{GOSSIP_PORT}").parse(),
@@ -83,7 +87,7 @@ pub(super) fn init(args: &InitArgs) -> Result<(), Fault> {
         (cluster, node_name.as_ref().map(|_| "--node-name").or(keys.as_ref().map(|_| "--keys")))
     {
         let what =
-            format!("`{option}` is for a node of a cluster: add `--cluster` or `--join HOST`");
+            format!("`{option}` applies only to a cluster node; add `--cluster` or `--join HOST`");
         return Err(Fault::Usage(what));
     }
     let options =
@@ -102,11 +106,11 @@ pub(super) fn init(args: &InitArgs) -> Result<(), Fault> {
 /// Says which members cannot be reached: a mistyped one would be asked for ever, without a word.
 async fn remark_silent(members: &[Endpoint]) {
     let found = join_all(members.iter().map(async |member| {
-        timeout(PATIENCE, reach(member)).await.unwrap_or_else(|_| Err("no answer".to_owned()))
+        timeout(PATIENCE, reach(member)).await.unwrap_or_else(|_| Err("timed out".to_owned()))
     }));
     for (member, found) in members.iter().zip(found.await) {
         if let Err(why) = found {
-            remark(format_args!("warning: {member} cannot be joined now: {why}"));
+            remark(format_args!("warning: cluster member {member} is unreachable: {why}"));
         }
     }
 }
@@ -120,11 +124,11 @@ async fn reach(member: &Endpoint) -> Result<(), String> {
             resolver.resolve(host).await.map_err(|error| error.to_string())?.addresses
         }
     };
-    let mut why = "it has no address".to_owned();
+    let mut why = "the name resolves to no address".to_owned();
     for address in addresses {
         match TcpStream::connect((address, member.port)).await {
             Ok(_) => return Ok(()),
-            Err(error) => why = format!("nobody answers there ({error})"),
+            Err(error) => why = format!("cannot connect ({error})"),
         }
     }
     Err(why)

@@ -8,38 +8,37 @@ use tidegate::node::keys;
 
 use super::console::{Fault, failed, print};
 
-/// To rotate: install a new key on every node, use it on every node, remove the old one on every
-/// node. Running nodes see the changed file by themselves.
+/// Subcommands of `tidegate keys`.
 #[derive(Debug, Subcommand)]
 pub(super) enum KeysCommand {
-    /// Make a new file with one key; never overwrites one
+    /// Create a key file with one key. Never overwrites an existing file
     Generate(KeysFile),
-    /// Show the keys by name and fingerprint
+    /// List the keys with their IDs and fingerprints
     List(KeysFile),
-    /// Add a new key, or those of another file, that opens and does not seal yet
+    /// Add a key for decryption only (step 1 of a rotation)
     Install {
         #[command(flatten)]
         at: KeysFile,
-        /// Take the keys of this file instead of making one
+        /// Import the keys from this file instead of generating a new key
         #[arg(long, value_name = "FILE")]
         from: Option<PathBuf>,
     },
-    /// Have a key seal
+    /// Make a key the primary encryption key (step 2 of a rotation)
     Use(KeysChange),
-    /// Remove a key that does not seal
+    /// Remove a key other than the primary key (step 3 of a rotation)
     Remove(KeysChange),
 }
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct KeysFile {
-    /// The keys, as `cluster.keys_file` names them
+    /// Use this key file, which should match `cluster.keys_file`
     #[arg(long, value_name = "FILE", default_value = "cluster.keys")]
     file: PathBuf,
 }
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct KeysChange {
-    /// The key's name, from 1 to 255
+    /// Select the key by its ID, from 1 to 255
     key: KeyId,
     #[command(flatten)]
     at: KeysFile,

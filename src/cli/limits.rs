@@ -13,19 +13,19 @@ use super::running::{view_found, with_query};
 pub(super) struct LimitsArgs {
     #[command(flatten)]
     scope: NodeScopeArgs,
-    /// Who is refused or held back now: how much, by which limit, at which nodes
+    /// List the clients that are being rejected or throttled, by limit and node
     #[arg(long)]
     clients: bool,
-    /// Only by the limits of this rule and its routes (`web`), or of one route (`web/api`)
+    /// Show only the limits of this rule and its routes (`web`), or of one route (`web/api`)
     #[arg(long, value_name = "RULE", requires = "clients")]
     rule: Option<String>,
-    /// Only this client: an address, a network, an identity, or what requests count by
+    /// Show only this client: an IP address, network, identity or rate limit key
     #[arg(long, value_name = "CLIENT", requires = "clients")]
     client: Option<String>,
-    /// So many clients at most, those first that are refused most
+    /// Show at most this many clients, starting with the most rejected
     #[arg(long, value_name = "COUNT", default_value_t = 20, requires = "clients")]
     top: usize,
-    /// Ask only this node, and not the whole cluster
+    /// Query only this node instead of the whole cluster
     #[arg(long, requires = "clients", conflicts_with = "all_nodes")]
     local: bool,
 }

@@ -58,7 +58,7 @@ impl Names<'_> {
             return Err(Fault::Failed(what));
         }
         let missing: Vec<String> = missing.into_iter().map(|of| of.node).collect();
-        remark(format_args!("{what} ({} gave no answer)", missing.join(", ")));
+        remark(format_args!("{what} ({} did not respond)", missing.join(", ")));
         Ok(())
     }
 
@@ -68,7 +68,7 @@ impl Names<'_> {
         let backends = nodes.into_iter().flat_map(|of| of.backends);
         let names: BTreeSet<String> = backends.flat_map(|of| [of.name, of.address]).collect();
         if !names.contains(backend) && !names.is_empty() {
-            remark(format_args!("no node has a backend `{backend}` now{}", hint(backend, &names)));
+            remark(format_args!("no node currently has a backend `{backend}`{}", hint(backend, &names)));
         }
         Ok(())
     }
@@ -83,7 +83,7 @@ fn hint(name: &str, known: &BTreeSet<String>) -> String {
     if known.is_empty() {
         String::new()
     } else {
-        format!("; there are: {}{more}", known.join(", "))
+        format!("; available: {}{more}", known.join(", "))
     }
 }
 
@@ -93,7 +93,8 @@ pub(super) fn check_client(client: &str) -> Result<(), Fault> {
     let meant = numbers && client.matches('.').count() == 3;
     if meant && client.parse::<IpAddr>().is_err() && client.parse::<IpNet>().is_err() {
         let what = format!(
-            "`{client}` is neither an address nor a network: write `203.0.113.7` or `203.0.113.0/24`"
+            "`{client}` is not a valid IP address or network; expected a value such as \
+             `203.0.113.7` or `203.0.113.0/24`"
         );
         return Err(Fault::Usage(what));
     }
@@ -108,7 +109,7 @@ mod tests {
     fn a_hint_names_the_nearest_or_all() {
         let known = ["web", "api"].map(str::to_owned).into();
         assert_eq!(hint("wbe", &known), "; did you mean `web`?");
-        assert_eq!(hint("zzz", &known), "; there are: api, web");
+        assert_eq!(hint("zzz", &known), "; available: api, web");
         assert_eq!(hint("zzz", &BTreeSet::new()), "");
     }
 

@@ -13,15 +13,15 @@ use super::running::{NodeArgs, client};
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct BanArgs {
-    /// An address or a network: 203.0.113.7, 203.0.113.0/24
+    /// Ban this IP address or network, for example 203.0.113.7 or 203.0.113.0/24
     client: String,
-    /// For how long, for example 10m [default: until it is lifted]
+    /// Remove the ban automatically after this time, for example 10m [default: never]
     #[arg(long = "for", value_name = "TIME", allow_hyphen_values = true)]
     length: Option<String>,
-    /// End its live connections as well
+    /// Also close the client's open connections
     #[arg(long)]
     cut: bool,
-    /// Yes, a network as wide as this one
+    /// Allow banning a network wider than /8 (IPv4) or /16 (IPv6)
     #[arg(long)]
     wide: bool,
     #[command(flatten)]
@@ -30,7 +30,7 @@ pub(super) struct BanArgs {
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct UnbanArgs {
-    /// An address or a network, as it was banned
+    /// Unban this IP address or network, exactly as it was banned
     client: String,
     #[command(flatten)]
     node: NodeArgs,
@@ -38,7 +38,7 @@ pub(super) struct UnbanArgs {
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct CutDrainArgs {
-    /// Close its live connections as well, on every node
+    /// Also close the backend's open connections on every node
     #[arg(long)]
     cut: bool,
     #[command(flatten)]
@@ -47,7 +47,7 @@ pub(super) struct CutDrainArgs {
 
 #[derive(Args, Clone, Debug)]
 struct DrainArgs {
-    /// Even if no other backend can be used, so that clients are refused
+    /// Proceed even if this is the last available backend, so that clients will be rejected
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -56,13 +56,13 @@ struct DrainArgs {
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct BackendSelectorArgs {
-    /// As configured, or an address of a name: 10.0.0.7:8081
+    /// Select the backend by its configured name or a resolved address, for example 10.0.0.7:8081
     backend: String,
-    /// The rule [default: every rule that has the backend]
+    /// Apply only to this rule [default: every rule that has the backend]
     #[arg(long)]
     rule: Option<String>,
-    /// The route, or NAME#2 for its second group; '' for the rule's own backends [default: the rule and all
-    /// its routes]
+    /// Apply only to this route. Use NAME#2 for the route's second group, or '' for the rule's own
+    /// backends [default: the rule and all its routes]
     #[arg(long, value_name = "NAME")]
     route: Option<String>,
     #[command(flatten)]
@@ -71,54 +71,56 @@ pub(super) struct BackendSelectorArgs {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum BackendCommand {
-    /// One more backend, checked like any other before it is used
+    /// Add a backend. It is health-checked before it receives traffic
     Add {
-        /// Where it is: 10.0.0.9:8081, or a name
+        /// Add the backend at this host and port, for example 10.0.0.9:8081
         backend: String,
-        /// Its share of the traffic
+        /// Set the backend's relative share of traffic [default: 1, or its configured weight]
         #[arg(long, value_parser = weight)]
         weight: Option<u32>,
-        /// The rule; need not be said when there is only one
+        /// Add the backend to this rule. Optional if there is only one rule
         #[arg(long)]
         rule: Option<String>,
-        /// The route, or NAME#2 for its second group [default: the rule's own backends]
+        /// Add the backend to this route. Use NAME#2 for the route's second group [default: the
+        /// rule's own backends]
         #[arg(long, value_name = "NAME")]
         route: Option<String>,
         #[command(flatten)]
         node: NodeArgs,
     },
-    /// One less; its live connections go on
+    /// Remove a backend without closing its open connections
     Remove {
-        /// As configured or added
+        /// Select the backend by the address it was configured or added with
         backend: String,
-        /// The rule; need not be said when only one has it
+        /// Apply to this rule. Optional if only one rule has the backend
         #[arg(long)]
         rule: Option<String>,
-        /// The route, or NAME#2 for its second group; '' for the rule's own backends [default: the
-        /// rule and all its routes]
+        /// Apply only to this route. Use NAME#2 for the route's second group, or '' for the rule's
+        /// own backends [default: the rule and all its routes]
         #[arg(long, value_name = "NAME")]
         route: Option<String>,
-        /// Even if no other backend can be used, so that clients are refused
+        /// Proceed even if this is the last available backend, so that clients will be rejected
         #[arg(long)]
         force: bool,
         #[command(flatten)]
         node: NodeArgs,
     },
-    /// Another share of the traffic; 0 takes none
+    /// Change a backend's weight
     Weight {
-        /// As configured or added
+        /// Select the backend by the address it was configured or added with
         backend: String,
-        /// Its share
+        /// Set this relative share of traffic; 0 sends the backend no new traffic
         #[arg(value_parser = weight)]
         weight: u32,
-        /// The rule; need not be said when only one has it
+        /// Apply to this rule. Optional if only one rule has the backend
         #[arg(long)]
         rule: Option<String>,
-        /// The route, or NAME#2 for its second group; '' for the rule's own backends [default: the
-        /// rule and all its routes]
+        /// Apply only to this route. Use NAME#2 for the route's second group, or '' for the rule's
+        /// own backends [default: the rule and all its routes]
         #[arg(long, value_name = "NAME")]
         route: Option<String>,
-        /// 0 even if no other backend can be used, so that clients are refused
+        /// Allow weight 0 even if this is the last available backend, so that clients will be
+        /// rejected
         #[arg(long)]
         force: bool,
         #[command(flatten)]
@@ -127,7 +129,7 @@ pub(super) enum BackendCommand {
 }
 
 fn weight(text: &str) -> Result<u32, &'static str> {
-    text.parse().map_err(|_| "a weight is a whole number from 0 to 65535")
+    text.parse().map_err(|_| "expected an integer from 0 to 65535")
 }
 
 pub(super) fn ban(args: &BanArgs) -> Result<(), Fault> {
@@ -174,10 +176,11 @@ fn take_out(
     };
     let backend = body["backend"].as_str().unwrap_or_default();
     let what = format!(
-        "{backend} is the last backend of {last_of} that can be used: without it, clients are refused"
+        "{backend} is the last available backend of {last_of}: without it, clients will be \
+         rejected"
     );
     if !(io::stdin().is_terminal() && io::stderr().is_terminal()) {
-        return Err(Fault::Failed(format!("{what}; add `--force` if that is meant")));
+        return Err(Fault::Failed(format!("{what}; add `--force` to proceed")));
     }
     if !confirmed(&what).map_err(failed)? {
         return Err(Fault::Failed("nothing was changed".to_owned()));

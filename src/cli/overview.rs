@@ -5,7 +5,7 @@ use clap::Command;
 /// What is in no group stands behind them.
 const GROUPS: &[(&str, &[&str])] = &[
     (
-        "Every day",
+        "Common commands",
         &[
             "run",
             "check",
@@ -21,20 +21,21 @@ const GROUPS: &[(&str, &[&str])] = &[
             "config",
         ],
     ),
-    ("Change what runs, on every node", &["ban", "unban", "bans", "drain", "undrain", "backend"]),
+    ("Runtime overrides (cluster-wide)", &["ban", "unban", "bans", "drain", "undrain", "backend"]),
     (
-        "Set up, find faults, take out",
+        "Setup and maintenance",
         &["init", "keys", "doctor", "health", "leave", "completions"],
     ),
-    ("Try things", &["demo", "certs", "backend-server", "client", "bench"]),
+    ("Testing", &["demo", "certs", "backend-server", "client", "bench"]),
 ];
 
 /// `command` with that help for the program as a whole; each command keeps its own.
 pub(super) fn grouped(command: Command) -> Command {
     let commands = commands(&command);
     command.help_template(format!(
-        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{commands}Options:\n{{options}}\n\n\
-         `tidegate COMMAND --help` tells more of a command"
+        "{{about-with-newline}}\n{{usage-heading}} \
+         {{usage}}\n\n{commands}Options:\n{{options}}\n\nRun `tidegate COMMAND --help` for \
+         details on a command"
     ))
 }
 
@@ -58,7 +59,7 @@ fn commands(command: &Command) -> String {
         add(title, names.iter().filter_map(find).collect());
     }
     let grouped = |name: &str| GROUPS.iter().any(|(_, names)| names.contains(&name));
-    add("More", visible().filter(|one| !grouped(one.get_name())).collect());
+    add("Other commands", visible().filter(|one| !grouped(one.get_name())).collect());
     text
 }
 
@@ -77,7 +78,7 @@ mod tests {
         let mut command = grouped(super::super::Cli::command());
         let help = command.render_help().to_string();
         let at = |text: &str| help.find(text).unwrap_or_else(|| panic!("no {text:?} in:\n{help}"));
-        assert!(at("Every day:\n  run ") < at("\n  ban ") && at("\n  ban ") < at("\n  demo "));
+        assert!(at("Common commands:\n  run ") < at("\n  ban ") && at("\n  ban ") < at("\n  demo "));
         assert!(at("\n  client ") < at("Options:\n"), "{help}");
         let all = super::super::Cli::command();
         for one in all.get_subcommands().filter(|one| !one.is_hide_set()) {

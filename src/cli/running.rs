@@ -19,11 +19,11 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct AdminArgs {
-    /// The node's admin listener [env: TIDEGATE_ADMIN] [default: http://127.0.0.1:9900]
+    /// Connect to the admin API at this URL [env: TIDEGATE_ADMIN] [default: http://127.0.0.1:9900]
     #[arg(long, value_name = "URL")]
     admin: Option<Target>,
-    /// The authority of its certificate, for `https://` [env: TIDEGATE_ADMIN_CA] [default: those of
-    /// this machine]
+    /// Verify an `https://` admin API against this CA file [env: TIDEGATE_ADMIN_CA] [default: the
+    /// system trust store]
     #[arg(long, value_name = "FILE")]
     admin_ca: Option<PathBuf>,
 }
@@ -32,7 +32,7 @@ pub(super) struct AdminArgs {
 pub(super) struct NodeArgs {
     #[command(flatten)]
     at: AdminArgs,
-    /// The file with the admin token [env: TIDEGATE_TOKEN_FILE]
+    /// Read the admin token from this file [env: TIDEGATE_TOKEN_FILE]
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
 }
@@ -41,7 +41,7 @@ pub(super) struct NodeArgs {
 pub(super) struct ViewArgs {
     #[command(flatten)]
     pub(super) node: NodeArgs,
-    /// For people, or the node's own JSON
+    /// Print a table or the admin API's JSON
     #[arg(long, value_enum, default_value_t = Format::Table, default_value_if("json", "true", "json"))]
     pub(super) format: Format,
     #[command(flatten)]
@@ -50,7 +50,7 @@ pub(super) struct ViewArgs {
 
 #[derive(Args, Clone, Copy, Debug)]
 pub(super) struct JsonArgs {
-    /// The same as `--format json`
+    /// Print JSON, like `--format json`
     #[arg(id = "json", long = "json", conflicts_with = "format")]
     _json: bool,
 }
@@ -115,14 +115,14 @@ pub(super) fn reload(args: &NodeArgs) -> Result<(), Fault> {
     }
     let faults = config.error.unwrap_or_default();
     Err(Fault::Failed(format!(
-        "the configuration is refused, and the running one stays:\n{faults}"
+        "the configuration was rejected; the previous configuration stays active:\n{faults}"
     )))
 }
 
 pub(super) fn leave(args: &NodeArgs) -> Result<(), Fault> {
     let client = client(args)?;
     block_on(client.leave())?.map_err(failed)?;
-    print("the node leaves its cluster, drains and stops\n")
+    print("graceful shutdown started: the node will drain, leave its cluster and exit\n")
 }
 
 pub(super) fn client(args: &NodeArgs) -> Result<Client, Fault> {
@@ -156,7 +156,7 @@ fn from_env(name: &str) -> Option<String> {
 
 fn token(file: &Path) -> Result<String, Fault> {
     let text = open_typed(file).and_then(|file| read_text(file, 4096)).map_err(|error| {
-        Fault::Failed(format!("cannot read the token {}: {error}", file.display()))
+        Fault::Failed(format!("cannot read the token file {}: {error}", file.display()))
     })?;
     let token = text.trim();
     if token.is_empty() {

@@ -16,12 +16,13 @@ use super::console::{Fault, failed, print};
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct CompletionsArgs {
+    /// Generate the script for this shell
     shell: Shell,
 }
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct ManPagesArgs {
-    /// Made when it is not there
+    /// Write the pages to this directory, creating it if necessary
     directory: PathBuf,
 }
 
@@ -30,30 +31,32 @@ const MORE: [(&str, &[(&str, &str)]); 3] = [
     (
         "FILES",
         &[
-            ("/etc/tidegate/lb.yaml", "the configuration of the service"),
+            ("/etc/tidegate/lb.yaml", "Configuration of the systemd service"),
             (
                 "/var/lib/tidegate",
-                "what outlives a restart: identity, peers, bans, the last good configuration",
+                "Persistent state: node identity, peers, bans and the last good configuration",
             ),
-            ("/var/log/tidegate", "for access_log; the node's own log is in the journal"),
+            ("/var/log/tidegate", "Directory for access logs. The node's own log goes to the journal"),
         ],
     ),
     (
         "ENVIRONMENT",
         &[
-            ("TIDEGATE_ADMIN", "the node's admin listener, as --admin"),
-            ("TIDEGATE_TOKEN_FILE", "the file with the admin token, as --token-file"),
+            ("TIDEGATE_ADMIN", "URL of the admin API, like --admin"),
+            ("TIDEGATE_ADMIN_CA", "CA file for an HTTPS admin API, like --admin-ca"),
+            ("TIDEGATE_TOKEN_FILE", "File containing the admin token, like --token-file"),
         ],
     ),
     (
         "EXIT STATUS",
         &[
-            ("0", "done"),
+            ("0", "Success"),
             (
                 "1",
-                "the configuration or the start failed, or the node does not answer or is not ready",
+                "Failure, such as an invalid configuration, a startup error, or a node that \
+                 is unreachable or not ready",
             ),
-            ("2", "wrong usage"),
+            ("2", "Invalid command-line usage"),
         ],
     ),
 ];

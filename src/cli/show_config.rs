@@ -12,7 +12,8 @@ use super::running::{JsonArgs, NodeArgs, client, with_query};
 
 #[derive(Clone, Debug, Subcommand)]
 pub(super) enum ConfigCommand {
-    /// What a node runs, with every default filled in and without secrets; `tidegate check` takes it
+    /// Print a node's effective configuration, including defaults and without secrets. The output
+    /// is valid input for `tidegate check`
     Show(ShowArgs),
     /// Print a JSON Schema of the configuration file, for completion and validation in editors
     Schema,
@@ -22,16 +23,16 @@ pub(super) enum ConfigCommand {
 pub(super) struct ShowArgs {
     #[command(flatten)]
     node: NodeArgs,
-    /// Show what this file (or directory) comes to, and ask no node
+    /// Read this file or directory instead of querying a node
     #[arg(long, value_name = "FILE", conflicts_with_all = ["admin", "token_file"])]
     file: Option<PathBuf>,
-    /// Only what differs from the defaults
+    /// Show only settings that differ from the defaults
     #[arg(long)]
     changed: bool,
-    /// Only this rule
+    /// Show only this rule
     #[arg(long, value_name = "RULE")]
     rule: Option<String>,
-    /// A configuration with remarks, or JSON
+    /// Print annotated YAML or JSON
     #[arg(long, value_enum, default_value_t = Format::Yaml, default_value_if("json", "true", "json"))]
     format: Format,
     #[command(flatten)]

@@ -61,8 +61,8 @@ enum News {
 
 pub(super) fn top(args: &TopArgs) -> Result<(), Fault> {
     if is_dumb() || !(io::stdout().is_terminal() && io::stdin().is_terminal()) {
-        let what = "`top` needs a terminal (`ssh -t`, `docker exec -it`); `tidegate status`, `rules` and \
-                    `backends` print once";
+        let what = "`top` needs a terminal (`ssh -t`, `docker exec -it`); for one-time output, use \
+             `tidegate status`, `rules` or `backends`";
         return Err(Fault::Usage(what.to_owned()));
     }
     let client = client(&args.node)?;
@@ -145,7 +145,7 @@ fn watch_overview(client: &Client, sender: &Sender<News>) {
         let overview = match block_on(overview(client)) {
             Ok(Ok(overview)) => Ok(Box::new(overview)),
             Ok(Err(error)) => Err(error.to_string()),
-            Err(_) => Err("cannot ask".to_owned()),
+            Err(_) => Err("cannot query the node".to_owned()),
         };
         let failed = overview.is_err();
         if sender.send(News::Overview(overview)).is_err() {
@@ -186,7 +186,7 @@ fn carry_out(client: Client, order: Order, sender: Sender<News>) {
                 let config = client.reload().await?;
                 return Ok(match &config.error {
                     Some(faults) if !config.ok => {
-                        format!("refused, the running one stays:\n{faults}")
+                        format!("rejected; the previous configuration stays active:\n{faults}")
                     }
                     _ => reloaded(&config),
                 });

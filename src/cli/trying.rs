@@ -15,101 +15,102 @@ use super::console::{Fault, block_on, failed, print, stop_signal};
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct CertsArgs {
-    /// Where to write them
+    /// Write the files to this directory
     #[arg(long, value_name = "DIRECTORY", default_value = "certs")]
     dir: PathBuf,
-    /// How many clients: client.a, client.b, …
+    /// Generate this many client certificates: client.a, client.b, …
     #[arg(long, value_name = "NUMBER", default_value_t = 3, value_parser = clap::value_parser!(u8).range(0..=26))]
     clients: u8,
-    /// A certificate for the client ID, whatever it is called; an authority that is in DIRECTORY
-    /// signs it, and the rest there stays. May be repeated
+    /// Issue a certificate for this client identity, signed by the existing CA in DIRECTORY if
+    /// there is one. Other files are left unchanged. May be repeated
     #[arg(long = "client", value_name = "ID", conflicts_with = "wrong_ca")]
     named: Vec<String>,
-    /// The server's names and addresses
+    /// Include these DNS names and IP addresses in the server certificate
     #[arg(long = "server-name", value_name = "NAME", num_args = 1..,
         default_values = ["localhost", "tidegate", "*.example.com", "127.0.0.1", "::1"])]
     server_names: Vec<String>,
-    /// For how many days they are good
+    /// Make the certificates valid for this many days
     #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=36_500))]
     days: u32,
-    /// Also a second set in DIRECTORY/wrong, of an authority that nobody trusts
+    /// Also generate a second set in DIRECTORY/wrong, signed by an untrusted CA
     #[arg(long)]
     wrong_ca: bool,
-    /// Overwrite what is there
+    /// Overwrite existing files
     #[arg(long)]
     force: bool,
 }
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct BackendArgs {
-    /// Where to listen
+    /// Listen on this address
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:8081", value_parser = listen_address)]
     listen: SocketAddr,
-    /// How it calls itself [default: its address]
+    /// Use this name in responses [default: the listen address]
     #[arg(long)]
     name: Option<String>,
-    /// Speak HTTP/1.1: answer with the name and the request as it came, method, path and headers, in
-    /// JSON if `Accept` asks for it. `/` gives the name alone; /status/503, /delay/200ms, /bytes/N
-    /// and /healthz do what they say, and /fail makes /healthz fail, or heal
+    /// Serve HTTP/1.1. Responses contain the backend's name and the request's method, path and
+    /// headers, as JSON if `Accept` requests it; `/` returns only the name. /status/503,
+    /// /delay/200ms and /bytes/N control the response, and /fail toggles /healthz between passing
+    /// and failing
     #[arg(long)]
     http: bool,
-    /// Echo byte for byte instead of answering line by line
+    /// Echo raw bytes instead of replying to each line
     #[arg(long, conflicts_with = "http")]
     echo: bool,
-    /// Say `Reply from upstream NAME` first, then echo byte for byte
+    /// Send `Reply from upstream NAME` first, then echo raw bytes
     #[arg(long, conflicts_with = "http")]
     greet: bool,
-    /// Speak TLS, and show this certificate
+    /// Serve TLS with this certificate
     #[arg(long, value_name = "FILE", requires = "key")]
     cert: Option<PathBuf>,
-    /// The certificate's key
+    /// Read the certificate's private key from this file
     #[arg(long, value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
-    /// Take only clients with a certificate of this authority
+    /// Require client certificates signed by this CA
     #[arg(long, value_name = "FILE", requires = "cert")]
     client_ca: Option<PathBuf>,
-    /// Expect a PROXY header at the beginning of every connection
+    /// Require a PROXY protocol header on every connection
     #[arg(long)]
     proxy_protocol: bool,
 }
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct ClientArgs {
-    /// Whom to talk to: a rule, or a backend
+    /// Connect to this rule or backend
     #[arg(long, value_name = "HOST:PORT")]
     connect: Endpoint,
-    /// As whom to come: CERTS/ID.crt and ID.key, for example client.b [default: without a certificate];
-    /// with --plain or --cert the name before its lines alone
+    /// Authenticate with CERTS/ID.crt and CERTS/ID.key, for example client.b. With --plain or
+    /// --cert, the ID only labels the output [default: no client certificate]
     #[arg(long)]
     id: Option<String>,
-    /// Where the certificates are, as `tidegate certs` writes them
+    /// Read certificates from this directory, as written by `tidegate certs`
     #[arg(long, value_name = "DIRECTORY", default_value = "certs")]
     certs: PathBuf,
-    /// Whom to trust [default: CERTS/ca.crt]
+    /// Verify the server certificate against this CA file [default: CERTS/ca.crt]
     #[arg(long, value_name = "FILE")]
     ca: Option<PathBuf>,
-    /// The certificate to show, instead of that of ID
+    /// Present this client certificate instead of the one for ID
     #[arg(long, value_name = "FILE", requires = "key")]
     cert: Option<PathBuf>,
-    /// The certificate's key
+    /// Read the certificate's private key from this file
     #[arg(long, value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
-    /// The name that the server must prove [default: HOST]
+    /// Use this name for SNI and certificate verification [default: HOST]
     #[arg(long, value_name = "NAME")]
     server_name: Option<String>,
-    /// Without TLS
+    /// Connect without TLS
     #[arg(long, conflicts_with_all = ["ca", "cert", "key", "server_name"])]
     plain: bool,
-    /// End after so many lines; a connection that comes to nothing counts as one
+    /// Exit after this many lines. A failed connection counts as one line
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
-    /// Rest before the next line: one time, or from one to another
+    /// Wait this long between lines: a fixed duration, or a range to choose from at random
     #[arg(long, value_name = "TIMES", default_value = "200ms..1000ms", value_parser = times)]
     interval: Times,
 }
 
 pub(super) fn listen_address(text: &str) -> Result<SocketAddr, &'static str> {
-    text.parse().map_err(|_| "write an address and a port, for example `127.0.0.1:8081`")
+    text.parse().map_err(|_| "expected an address and port, for example `127.0.0.1:8081`")
 }
 
 /// From one time to another, in milliseconds.
@@ -123,7 +124,7 @@ fn times(text: &str) -> Result<Times, String> {
     let (from, to) = text.split_once("..").unwrap_or((text, text));
     let times = ms(from)?..=ms(to)?;
     if times.is_empty() {
-        return Err("the second time is the shorter one; write `200ms..1s`".to_owned());
+        return Err("the range ends before it starts; expected a value such as `200ms..1s`".to_owned());
     }
     Ok(times)
 }
@@ -151,15 +152,15 @@ pub(super) fn backend(args: &BackendArgs) -> Result<(), Fault> {
         let (mode, what) = match (args.http, args.echo || args.greet) {
             (true, _) => (Mode::Http, "http"),
             (_, true) => (Mode::Echo { greet: args.greet }, "echo"),
-            (false, false) => (Mode::Lines, "answers every line"),
+            (false, false) => (Mode::Lines, "replies to each line"),
         };
         let over = match (&tls, &args.client_ca) {
             (None, _) => "",
             (Some(_), None) => ", over TLS",
-            (Some(_), Some(_)) => ", over TLS, clients must show certificates",
+            (Some(_), Some(_)) => ", over TLS, client certificate required",
         };
         let stopped = stop_signal().map_err(failed)?;
-        print(&format!("backend {name} listens on {address} ({what}{over})\n"))?;
+        print(&format!("backend {name} listening on {address} ({what}{over})\n"))?;
         let proxy_protocol = args.proxy_protocol;
         // A closed stdout must make no difference to the clients.
         let print_line = Box::new(|line: &str| drop(print(&format!("{line}\n"))));
@@ -200,7 +201,7 @@ pub(super) fn run_client(args: ClientArgs) -> Result<(), Fault> {
     })??;
     print(&summary.to_string())?;
     match summary.replies() {
-        0 => Err(Fault::Failed("no reply came".to_owned())),
+        0 => Err(Fault::Failed("no reply received".to_owned())),
         _ => Ok(()),
     }
 }

@@ -210,7 +210,7 @@ async fn within_deadline<T, E: Into<RefusalReason>>(
 ) -> Result<T, Option<String>> {
     match timeout(GREETING_TIMEOUT, greeting).await {
         Ok(done) => done.map_err(|error| error.into().0),
-        Err(_) => Err(Some(format!("said too little within {} s", GREETING_TIMEOUT.as_secs()))),
+        Err(_) => Err(Some(format!("handshake timed out after {} s", GREETING_TIMEOUT.as_secs()))),
     }
 }
 

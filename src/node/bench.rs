@@ -54,7 +54,7 @@ const TICK: Duration = Duration::from_millis(100);
 #[derive(Debug, thiserror::Error)]
 pub enum BenchError {
     /// No connection came about.
-    #[error("cannot measure {to}: {}{}", .failure.what, remedy(.failure.kind))]
+    #[error("cannot benchmark {to}: {}{}", .failure.what, remedy(.failure.kind))]
     Unreachable {
         /// What was to be measured.
         to: Endpoint,
@@ -62,10 +62,10 @@ pub enum BenchError {
         failure: Failure,
     },
     /// It was stopped before it began.
-    #[error("stopped before the first connection")]
+    #[error("interrupted before the first connection")]
     Stopped,
     /// The request cannot be sent by HTTP/2.
-    #[error("no request of HTTP/2: {0}")]
+    #[error("cannot build the HTTP/2 request: {0}")]
     Request(#[from] http::Error),
     /// The system refuses threads or descriptors.
     #[error("cannot start: {0}")]
@@ -75,7 +75,7 @@ pub enum BenchError {
 fn remedy(kind: FailureKind) -> &'static str {
     match kind {
         FailureKind::Refused => "; is anything listening there?",
-        FailureKind::NoResources => "; raise `ulimit -n`, or ask for fewer connections",
+        FailureKind::NoResources => "; raise `ulimit -n`, or lower `--connections`",
         _ => "",
     }
 }

@@ -49,7 +49,7 @@ pub enum BootError {
     #[error(
         "cannot listen for admin on {address}: {error}; {}",
         port_in_use(.error, .address)
-            .unwrap_or_else(|| "choose another `admin.listen`, an address of this host".to_owned())
+            .unwrap_or_else(|| "set `admin.listen` to an address of this host".to_owned())
     )]
     Admin {
         /// `admin.listen`.
@@ -304,7 +304,7 @@ impl Node {
             "started"
         );
         let version = env!("CARGO_PKG_VERSION");
-        self.tell(EventKind::NodeStarted, format!("{} serves, version {version}", self.name));
+        self.tell(EventKind::NodeStarted, format!("{} started, version {version}", self.name));
         self.tell_expiring();
     }
 }

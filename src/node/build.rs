@@ -85,7 +85,8 @@ pub(super) fn snapshot(
 pub enum BuildError {
     /// The access log.
     #[error(
-        "cannot open the access log: {0}; its directory must be there, and the node's user must be able to write into it"
+        "cannot open the access log: {0}; its directory must exist and be writable by the \
+         node's user"
     )]
     AccessLog(io::Error),
     /// A rule's routes.

@@ -41,14 +41,14 @@ pub struct CertsOptions {
 pub enum CertsError {
     /// A file is there already.
     #[error(
-        "{} is there already, and nothing was overwritten; write `--force` to make all anew, or \
-         choose another `--dir`", .0.display()
+        "{} already exists, so nothing was overwritten; use `--force` to regenerate all \
+         files, or choose another `--dir`", .0.display()
     )]
     Exists(PathBuf),
     /// A name cannot be that of a server.
     #[error(
-        "`{}` is no name of a server; write a DNS name, `*.example.com` for one label more, or an \
-         IP address", .0.escape_debug()
+        "`{}` is not a valid server name; use a DNS name, a wildcard such as `*.example.com`, \
+         or an IP address", .0.escape_debug()
     )]
     Name(String),
     /// A file cannot be written.
@@ -60,7 +60,7 @@ pub enum CertsError {
         error: io::Error,
     },
     /// A certificate cannot be made.
-    #[error("cannot make a certificate for {what}: {error}")]
+    #[error("cannot generate a certificate for {what}: {error}")]
     Make {
         /// Its holder.
         what: String,
@@ -68,7 +68,7 @@ pub enum CertsError {
         error: rcgen::Error,
     },
     /// The system's random numbers.
-    #[error("the system gives no random numbers: {0}")]
+    #[error("cannot get random bytes from the system: {0}")]
     Random(rand::rngs::SysError),
 }
 
@@ -87,7 +87,7 @@ pub fn make(options: &CertsOptions) -> Result<String, CertsError> {
         if !force && whole.iter().all(|name| dir.join(name).exists()) {
             // Only the second set is missing.
             sets.clear();
-            report += &format!("{} has certificates already, and they stay\n", dir.display());
+            report += &format!("{} already contains certificates, which were kept\n", dir.display());
         }
         sets.push(Set::make(options, &wrong)?);
     }
@@ -100,7 +100,7 @@ pub fn make(options: &CertsOptions) -> Result<String, CertsError> {
     }
     if *wrong_ca {
         report += &format!(
-            "nobody trusts {}: clients that come with these must be refused\n",
+            "{} is an untrusted CA: use its certificates to test rejection\n",
             wrong.join("ca.crt").display()
         );
     }
@@ -108,8 +108,8 @@ pub fn make(options: &CertsOptions) -> Result<String, CertsError> {
     let id = if options.clients > 0 { "--id client.a " } else { "" };
     Ok(report
         + &format!(
-            "next, in a rule: tls: {{ cert: {shown}/server.crt, key: {shown}/server.key, client_ca: {shown}/ca.crt, \
-             client_crl: {shown}/ca.crl }}\n\
-             and then: tidegate client --certs {shown} {id}--connect 127.0.0.1:8443\n"
+            "use them in a rule: tls: {{ cert: {shown}/server.crt, key: {shown}/server.key, \
+             client_ca: {shown}/ca.crt, client_crl: {shown}/ca.crl }}\nthen test with: \
+             tidegate client --certs {shown} {id}--connect 127.0.0.1:8443\n"
         ))
 }

@@ -55,7 +55,7 @@ pub(super) fn unwritable(plan: &Plan, user: Option<&str>) -> Vec<String> {
     let closed = |key: &str, path: &Path, at: &Path| {
         let user = user.filter(|_| at.exists() && !may_write(at))?;
         let (path, at) = (redact_path(path), redact_path(at));
-        Some(format!("{key}: `{user}` cannot write {path}; chown {user} {at}"))
+        Some(format!("{key}: `{user}` cannot write {path}; run `chown {user} {at}`"))
     };
     let log = match plan.access_log.as_ref().map(|log| &log.output) {
         Some(AccessLogOutput::File(log)) => absolute(Path::new(".").join(log)).ok(),
@@ -75,12 +75,12 @@ pub(super) fn unwritable(plan: &Plan, user: Option<&str>) -> Vec<String> {
 fn homeless(log: &Path, dir: &Path) -> Option<String> {
     if log.is_dir() {
         let log = redact_path(log);
-        return Some(format!("access_log.output: {log} is a directory; name a file in it"));
+        return Some(format!("access_log.output: {log} is a directory; specify a file"));
     }
     let missing = match fs::metadata(dir) {
         Ok(there) => !there.is_dir(),
         Err(error) => error.kind() != ErrorKind::PermissionDenied,
     };
     let dir = redact_path(Some(dir).filter(|dir| missing && *dir != Path::new(UNIT_LOGS))?);
-    Some(format!("access_log.output: there is no directory {dir}; `mkdir -p {dir}` makes it"))
+    Some(format!("access_log.output: directory {dir} does not exist; create it with `mkdir -p {dir}`"))
 }

@@ -117,7 +117,7 @@ impl Client<'_> {
                 self.print(&why);
                 return;
             }
-            self.print(&format!("{why}; connecting again in {} ms", RECONNECT_DELAY.as_millis()));
+            self.print(&format!("{why}; reconnecting in {} ms", RECONNECT_DELAY.as_millis()));
             tokio::time::sleep(RECONNECT_DELAY).await;
             self.summary.reconnects += 1;
         }
@@ -194,7 +194,7 @@ impl Client<'_> {
         // A line must not wait for the acknowledgement of the one before.
         let _ = stream.set_nodelay(true);
         let Some(originator) = &self.originator else {
-            let state = format!("connected to {to}, in the clear");
+            let state = format!("connected to {to}, plaintext");
             return Ok(Connection { stream: BufReader::new(Box::new(stream)), state });
         };
         let begun = originator.begin(stream);

@@ -74,15 +74,15 @@ impl Node {
             if let OverrideKey::Drain(target) | OverrideKey::Backend(target) = key
                 && !target.fits()
             {
-                let problem = "is too long a name for an override: give the route a shorter `name`";
+                let problem = "is too long for an override; give the route a shorter `name`";
                 return Err(CommandError::Conflict(format!("`{}` {problem}", target.rule)));
             }
         }
         let bans = overrides.iter().any(|(key, _)| matches!(key, OverrideKey::Client(_)));
         let remedy = if bans {
-            "unban some, or ban networks"
+            "remove some bans, or ban whole networks instead"
         } else {
-            "undrain or remove some, or write them into the file"
+            "undrain or remove some backends, or move the changes into the configuration file"
         };
         self.overrides
             .issue(time::now(), time::unix_ms(), &overrides, length)
@@ -103,9 +103,9 @@ impl Node {
     fn ban(&self, client: IpNet, length: Option<Duration>, cut: bool) -> PlannedCommand {
         let so_long = match length {
             Some(length) => format!(" for {}", humantime::format_duration(length)),
-            None => " until it is lifted".to_owned(),
+            None => " permanently".to_owned(),
         };
-        let ended = if cut { ", live connections are cut" } else { "" };
+        let ended = if cut { "; its open connections are closed" } else { "" };
         let message = format!("{} is banned{so_long}{ended}", format_client(client));
         (vec![(OverrideKey::Client(client), OverrideValue::Ban { cut })], length, message)
     }
@@ -121,8 +121,8 @@ impl Node {
                 .collect();
             let problem = format!("{} is not banned", format_client(client));
             return Err(CommandError::NotFound(match around.first() {
-                Some(wider) => format!("{problem} by itself; {wider} is, which it belongs to"),
-                None => format!("{problem}; `tidegate bans` lists who is"),
+                Some(wider) => format!("{problem} individually, but is part of the banned network {wider}"),
+                None => format!("{problem}; list bans with `tidegate bans`"),
             }));
         }
         let message = format!("{} is no longer banned", format_client(client));
@@ -146,9 +146,9 @@ impl Node {
             (OverrideKey::Drain(pool.target(backend)), OverrideValue::Drain { fingerprint, cut })
         };
         let refused = self.check_last(&pools, backend, keep_last)?;
-        let ended = if cut { ", live connections are cut" } else { "" };
+        let ended = if cut { "; its open connections are closed" } else { "" };
         let within = names(&pools);
-        let message = format!("{backend} takes no new connections in {within}{ended}{refused}");
+        let message = format!("{backend} is drained in {within}{ended}{refused}");
         Ok((pools.iter().map(drain).collect(), None, message))
     }
 
@@ -161,14 +161,14 @@ impl Node {
         entries.retain(|entry| meant.includes(&entry.target.rule));
         let done = undrained(backend, entries, &file, &self.resolved_names());
         if done.overrides.is_empty() {
-            let problem = format!("{backend} is not drained; `tidegate status` lists what is");
+            let problem = format!("{backend} is not drained; list drained backends with `tidegate status`");
             return Err(CommandError::NotFound(problem));
         }
         let places = list(done.places.into_iter());
-        let mut message = format!("{backend} takes connections again in {places}");
+        let mut message = format!("{backend} is back in service in {places}");
         if !done.rest.is_empty() {
             let rest = list(done.rest.into_iter());
-            message += &format!("; the other addresses of its name stay drained: {rest}");
+            message += &format!("; the other addresses of its hostname stay drained: {rest}");
         }
         Ok((done.overrides, None, message))
     }
@@ -208,7 +208,8 @@ impl Node {
         if let Some(known) = known_as(backend).or_else(by_address) {
             let as_known = if known == *backend { String::new() } else { format!(", as {known}") };
             let problem = format!(
-                "{name} has {backend} already{as_known}; change its share with `tidegate backend weight {} {known} …`",
+                "{name} already has {backend}{as_known}; change its weight with `tidegate \
+                 backend weight {} {known} …`",
                 pool.options()
             );
             return Err(CommandError::Conflict(problem));
@@ -218,7 +219,7 @@ impl Node {
         let own = addresses.iter().any(listens);
         if own {
             return Err(CommandError::Invalid(format!(
-                "{backend} is {}'s own listener: a loop",
+                "{backend} is the listener of {} itself, which would create a loop",
                 pool.rule.name
             )));
         }
@@ -231,7 +232,7 @@ impl Node {
             }
             (Some(_), _) => OverrideValue::Lifted,
         };
-        let message = format!("{backend} is a backend of {name}");
+        let message = format!("{backend} was added to {name}");
         Ok((vec![(OverrideKey::Backend(pool.target(backend)), value)], None, message))
     }
 
@@ -251,9 +252,9 @@ impl Node {
                 && running.is_none_or(|pool| pool.backends.iter().all(|b| b.address == *backend))
         };
         if let Some(pool) = pools.iter().find(last) {
-            let others = if pools.len() > 1 { ", or name others with `--route`" } else { "" };
+            let others = if pools.len() > 1 { ", or select other routes with `--route`" } else { "" };
             let problem = format!(
-                "{backend} is the last backend of {}: nothing would serve it; add another first{others}",
+                "{backend} is the last backend of {}; add another first{others}",
                 pool.plan.rule
             );
             return Err(CommandError::Conflict(problem));
@@ -269,7 +270,7 @@ impl Node {
         };
         let refused = self.check_last(&pools, backend, keep_last)?;
         let message = format!(
-            "{backend} is no longer a backend of {}; its live connections go on{refused}",
+            "{backend} was removed from {}; its open connections continue{refused}",
             names(&pools)
         );
         Ok((pools.iter().map(remove).collect(), None, message))
@@ -342,7 +343,7 @@ impl Node {
             [] => Err(self.unknown_backend(&selector.backend, &meant)),
             [_] => Ok(pools),
             several => Err(CommandError::Invalid(format!(
-                "{} is a backend of several rules: name one with `--rule`: {}",
+                "{} is a backend of several rules; select one with `--rule`: {}",
                 selector.backend,
                 several.join(", ")
             ))),
@@ -363,7 +364,8 @@ impl Node {
         let found = meant.iter().find_map(|pool| Some((pool, names.name_of(pool, backend)?)));
         if let Some((pool, name)) = found {
             return CommandError::Conflict(format!(
-                "{backend} is one of several addresses of {name} in {pool}: only the name can be removed or weighed"
+                "{backend} is one of several addresses of {name} in {pool}; use the hostname \
+                 to remove or reweight it"
             ));
         }
         let running = self.running_plan();
@@ -371,7 +373,7 @@ impl Node {
         let known = pools.filter(|pool| meant.contains(&pool.rule)).flat_map(|pool| {
             pool.backends.iter().map(|known| format!("{} ({})", known.address, pool.rule))
         });
-        CommandError::NotFound(format!("no backend {backend} here; there are: {}", list(known)))
+        CommandError::NotFound(format!("unknown backend {backend}; available: {}", list(known)))
     }
 }
 

@@ -66,7 +66,7 @@ impl Node {
         let found = self.workers.survey(selected, SurveyAim::Kill).await;
         let (killed, unasked) = (found.matched, found.unasked);
         let named = serde_json::to_string(filter).unwrap_or_default();
-        tracing::info!(killed, unasked, filter = named, "connections were ended by an operator");
+        tracing::info!(killed, unasked, filter = named, "connections closed by an operator");
         Ok(Killed { killed, unasked })
     }
 
@@ -104,7 +104,7 @@ fn fitting(mut view: Connections, most: usize) -> serde_json::Result<Box<RawValu
 
 /// No type of the API gives cause for it.
 fn unwritten(error: serde_json::Error) -> CommandError {
-    CommandError::Conflict(format!("the answer cannot be written as JSON: {error}"))
+    CommandError::Conflict(format!("cannot serialize the response as JSON: {error}"))
 }
 
 fn api_connection(connection: LiveConnection, now_ms: u64) -> Connection {

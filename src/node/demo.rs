@@ -56,7 +56,7 @@ pub fn demo() -> ExitCode {
 async fn run() -> ExitCode {
     let mut stop = match StopSignals::new() {
         Ok(stop) => stop,
-        Err(error) => return print_failure(&format_args!("cannot listen for signals: {error}")),
+        Err(error) => return print_failure(&format_args!("cannot install signal handlers: {error}")),
     };
     let (end, drain) = drain_signal();
     let started = async {
@@ -204,7 +204,8 @@ fn guide(ports: &Ports) -> String {
     let Ports { web, limited, routed, admin, gossip } = ports;
     let program = std::env::args().next().unwrap_or_else(|| "tidegate".into());
     let mut text = String::from(
-        "tidegate demo: three nodes and three backends, in this one process. Ctrl-C ends it.\n\n",
+        "tidegate demo: three nodes and three backends in one process. Press Ctrl-C to \
+         stop.\n\n",
     );
     for at in 0..NODES {
         let (name, host) = (at + 1, host(at));
@@ -226,36 +227,36 @@ fn guide(ports: &Ports) -> String {
     let _ = write!(
         text,
         "
-Try, in another terminal:
+Try these commands in another terminal:
 
-  any node answers, from any backend
+  Send a request to each node; every node balances across all backends
     curl http://{first}:{web} http://{second}:{web} http://{last}:{web}
 
-  {LIMIT} connections a second over all three nodes together: the others are refused
+  Exceed the cluster-wide limit of {LIMIT} connections per second; the excess is rejected
     (for i in 1 2 3 4 5 6; do for a in {all_limited}; do {{ curl -s http://$a || echo refused by $a; }} & done; done; wait)
 
-  HTTP by path: /apiA goes to backend1, /apiB without this prefix to the others; they show what they got
+  Route by path: /apiA goes to backend1, and /apiB goes to the others with the prefix stripped
     curl http://{first}:{routed}/apiA/users http://{first}:{routed}/apiB/users
 
-  {REQUESTS} requests in {WINDOW} seconds over all three nodes together: the others get 429, and are told when to come again
+  Exceed the cluster-wide limit of {REQUESTS} requests per {WINDOW} seconds; the excess gets 429 with Retry-After
     for i in {rounds}; do for a in {all_routed}; do curl -s -o /dev/null -w '%{{http_code}} ' http://$a; done; done; echo
     curl -i http://{second}:{routed}/apiA
 
-  requests, errors and latency of each route
+  Show requests, errors and latency per route
     {program} rules --admin http://{first}:{admin}
 
-  who is in the cluster, as n1 sees it
+  List the cluster members as n1 sees them
     {program} members --admin http://{first}:{admin}
 
-  backends with every node's vote; limits; the node itself
+  Show backend health votes, rate limits and node status
     {program} backends --admin http://{second}:{admin}
     {program} limits --admin http://{first}:{admin}
     {program} status --admin http://{first}:{admin}
 
-  one node leaves; the others say so within a second, and serve on
+  Stop one node; the others notice within a second and keep serving
     {program} leave --admin http://{last}:{admin}
 
-  the whole cluster, live: in a terminal, or as a page in a browser; and metrics for Prometheus
+  Monitor the cluster in the terminal, in a browser or with Prometheus
     {program} top --admin http://{first}:{admin}
     http://{first}:{admin}/
     curl http://{first}:{admin}/metrics

@@ -177,11 +177,11 @@ impl Report {
         for Finding { check, measured, needed, why, command } in &self.findings {
             let check = check.replace('_', " ");
             let _ =
-                writeln!(text, "{check}: {measured}; needed: {needed}\n  {why}\n  $ {command}\n");
+                writeln!(text, "{check}: {measured}; expected: {needed}\n  {why}\n  $ {command}\n");
         }
         let names = |all: &[&str]| all.join(", ").replace('_', " ");
         if !self.fine.is_empty() {
-            let _ = writeln!(text, "fine: {}", names(&self.fine));
+            let _ = writeln!(text, "passed: {}", names(&self.fine));
         }
         // Without a node several have one reason.
         let mut reasons: Vec<(&str, Vec<&str>)> = Vec::new();
@@ -192,13 +192,13 @@ impl Report {
             }
         }
         for (why, checks) in reasons {
-            let _ = writeln!(text, "not looked at: {}, for {why}", names(&checks));
+            let _ = writeln!(text, "skipped: {} ({why})", names(&checks));
         }
         let found = match self.findings.len() {
-            0 if !self.skipped.is_empty() => "nothing is wrong as far as was looked".to_owned(),
-            0 => "nothing is wrong".to_owned(),
-            1 => "one thing is wrong".to_owned(),
-            many => format!("{many} things are wrong"),
+            0 if !self.skipped.is_empty() => "no problems found, but some checks were skipped".to_owned(),
+            0 => "no problems found".to_owned(),
+            1 => "1 problem found".to_owned(),
+            many => format!("{many} problems found"),
         };
         // Names of nodes and files must not steer the terminal.
         masked_lines(&(text + &found + "\n"))

@@ -29,7 +29,7 @@ impl Node {
     pub async fn drain(&self) -> Drained {
         let plan = self.plan();
         let live = self.workers.live();
-        let text = format!("{} drains {live} connections, leaves and ends", self.name);
+        let text = format!("{} is shutting down and draining {live} connections", self.name);
         self.tell(EventKind::NodeStopping, text);
         self.events.lock().end();
         let followed = self.draining.receiver_count() > 0;
@@ -40,7 +40,7 @@ impl Node {
         tracing::info!(
             drain_delay_s = plan.drain_delay.as_secs_f64(),
             connections = live,
-            "draining: not ready any more"
+            "draining: marked as not ready"
         );
         sleep(plan.drain_delay).await;
 
@@ -49,7 +49,7 @@ impl Node {
         tracing::info!(
             shutdown_timeout_s = plan.shutdown_timeout.as_secs_f64(),
             connections = self.workers.live(),
-            "listeners closed: live connections get their time"
+            "listeners closed: waiting for open connections"
         );
         let drained = self.wait_for_connections(plan.shutdown_timeout).await;
 
@@ -61,8 +61,8 @@ impl Node {
             self.end_admin().await;
         }
         match drained {
-            Drained::Whole => tracing::info!("drained: every connection ended by itself"),
-            Drained::Cut(cut) => tracing::warn!(cut, "drained: connections were cut"),
+            Drained::Whole => tracing::info!("drained: all connections finished"),
+            Drained::Cut(cut) => tracing::warn!(cut, "drained: shutdown timeout reached, remaining connections closed"),
         }
         drained
     }

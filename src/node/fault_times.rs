@@ -5,7 +5,7 @@ use crate::admin::overview::Fault;
 use crate::base::text::first_fault;
 
 /// Where those stand that a text about the first one leaves out; such texts are read at every node.
-pub(super) const ALL_FAULTS: &str = "`tidegate status` there lists them";
+pub(super) const ALL_FAULTS: &str = "run `tidegate status` on that node to list them";
 
 /// Moments of faults and of the configuration, seconds since 1970.
 #[derive(Debug, Default)]
@@ -59,7 +59,7 @@ mod tests {
         assert_eq!(look(Some("no"), Some("other"), 3.0), both);
         assert_eq!(look(None, None, 4.0), []);
         let [(several, _)] = &look(None, Some("a\nb"), 4.5)[..] else { panic!("one cause") };
-        assert_eq!(several, "keys: 2 faults (`tidegate status` there lists them), the first: a");
+        assert_eq!(several, "keys: 2 faults (run `tidegate status` on that node to list them), the first: a");
         assert_eq!(look(None, None, 4.8), []);
         assert_eq!(look(Some("no"), None, 5.0), [("file: no".to_owned(), 5.0)]);
     }

@@ -55,28 +55,27 @@ pub struct InitOptions {
 pub enum InitError {
     /// The file is there.
     #[error(
-        "{file} is there already and is not overwritten; `--force` writes a new one and keeps the \
-         old beside it", file = .0.display()
+        "{file} already exists; use `--force` to replace it and keep a backup", file = .0.display()
     )]
     Exists(PathBuf),
     /// No file can be there.
-    #[error("{path} cannot be written: {error}", path = .0.display(), error = .1)]
+    #[error("cannot write {path}: {error}", path = .0.display(), error = .1)]
     Write(PathBuf, io::Error),
     /// The directory is missing.
-    #[error("there is no directory {dir}; `mkdir -p {dir}` makes it", dir = .0.display())]
+    #[error("directory {dir} does not exist; create it with `mkdir -p {dir}`", dir = .0.display())]
     NoDirectory(PathBuf),
     /// The keys are missing, or are none.
     #[error("{0}; {remedy}", remedy = .0.remedy())]
     Keys(#[from] keys_file::FileError),
     /// A public peer without keys.
     #[error(
-        "{0} is a public address, and gossip without keys is plaintext; copy the cluster's keys to \
-         this machine and name them with `--keys FILE` (`tidegate keys generate` makes them once, for \
-         all nodes), or join by a private address"
+        "{0} is a public address, and gossip is unencrypted without keys; copy the cluster's \
+         key file to this host and pass it with `--keys FILE` (create it once for all nodes \
+         with `tidegate keys generate`), or join through a private address"
     )]
     Public(IpAddr),
     /// The file would have faults.
-    #[error("this makes no good configuration:\n{0}")]
+    #[error("these options produce an invalid configuration:\n{0}")]
     Faults(config::Faults),
 }
 
@@ -153,11 +152,11 @@ fn write(options: &InitOptions, place: &Place) -> Result<String, InitError> {
     let dir = Some(config::dir_of(file)).filter(|dir| !dir.as_os_str().is_empty());
     let dir = dir.unwrap_or(Path::new("."));
     if file.is_dir() {
-        let error = io::Error::other("it is a directory; name a file in it");
+        let error = io::Error::other("it is a directory; specify a file");
         return Err(InitError::Write(file.clone(), error));
     }
     if let Err(error) = may_be_replaced(file) {
-        let error = io::Error::other(format!("{error}; `-` prints it"));
+        let error = io::Error::other(format!("{error}; use `-` to write to standard output"));
         return Err(InitError::Write(file.clone(), error));
     }
     if !dir.is_dir() {
@@ -178,11 +177,11 @@ fn write(options: &InitOptions, place: &Place) -> Result<String, InitError> {
     let kept = if there { Some(keep(file)?) } else { None };
     let unwritten = |error| InitError::Write(file.clone(), error);
     replace(file, text.as_bytes(), Access { mode: 0o644, owner: None }).map_err(unwritten)?;
-    said.insert(0, format!("{name} is written"));
-    said.extend(kept.map(|kept| format!("the one before is {}", kept.display())));
+    said.insert(0, format!("wrote {name}"));
+    said.extend(kept.map(|kept| format!("saved the previous file as {}", kept.display())));
     said.push(match place.state_dir {
-        Some(_) => "start with it: systemctl restart tidegate".to_owned(),
-        None => format!("start with it: tidegate run {name}"),
+        Some(_) => "start the node with: systemctl restart tidegate".to_owned(),
+        None => format!("start the node with: tidegate run {name}"),
     });
     Ok(said.join("\n") + "\n")
 }
@@ -215,8 +214,8 @@ fn place_keys(now: &Path, dir: &Path, place: &Place) -> Result<Option<String>, I
     let ring = fs::read(now).map_err(unwritten)?;
     let kept = if to.exists() { Some(keep(&to)?) } else { None };
     replace(&to, &ring, Access { owner, ..Access::PRIVATE }).map_err(unwritten)?;
-    let kept = kept.map(|kept| format!("; the ones before are {}", kept.display()));
-    Ok(Some(format!("the keys are copied to {}{}", to.display(), kept.unwrap_or_default())))
+    let kept = kept.map(|kept| format!("; saved the previous keys as {}", kept.display()));
+    Ok(Some(format!("copied the keys to {}{}", to.display(), kept.unwrap_or_default())))
 }
 
 fn public_address(peer: &Endpoint) -> Option<IpAddr> {
@@ -233,7 +232,7 @@ fn keep(path: &Path) -> Result<PathBuf, InitError> {
     });
     let taken = |error: &io::Error| error.kind() == io::ErrorKind::AlreadyExists;
     let free = tried.find(|kept| !kept.as_ref().is_err_and(taken));
-    let full = || Err(io::Error::other("too many former ones are kept beside it"));
+    let full = || Err(io::Error::other("too many backups already exist; delete some"));
     free.unwrap_or_else(full).map_err(|error| InitError::Write(path.to_owned(), error))
 }
 

@@ -121,14 +121,14 @@ impl Node {
             reasons.push("draining".to_owned());
         }
         if !self.serving.load(Relaxed) {
-            reasons.push("first health checks are not done, listeners are not bound".to_owned());
+            reasons.push("starting: initial health checks are pending and listeners are not open".to_owned());
         }
         if let Some(cluster) = &self.cluster {
             if !cluster.answered() && time::now() - self.started < CLUSTER_TIMEOUT {
-                reasons.push("no cluster peer has answered yet".to_owned());
+                reasons.push("no cluster peer has responded yet".to_owned());
             }
             if cluster.impaired() {
-                reasons.push("impaired: peers see this node's network as ill".to_owned());
+                reasons.push("impaired: this node cannot reach most backends that its peers can reach".to_owned());
             }
         }
         if reasons.is_empty() { Ok(()) } else { Err(reasons) }

@@ -20,7 +20,7 @@ pub enum KeysError {
     #[error("{0}")]
     Ring(#[from] RingError),
     /// The system's random numbers.
-    #[error("the system gives no random numbers: {0}")]
+    #[error("cannot get random bytes from the system: {0}")]
     Random(rand::rngs::SysError),
 }
 
@@ -28,7 +28,7 @@ pub enum KeysError {
 fn hint(error: &FileError) -> &'static str {
     match error {
         FileError::Read(_, error) if error.kind() == io::ErrorKind::NotFound => {
-            "; `tidegate keys generate` makes a new file, `--file` names another"
+            "; create a key file with `tidegate keys generate`, or select another with `--file`"
         }
         _ => "",
     }
@@ -43,12 +43,14 @@ pub fn generate(path: &Path) -> Result<String, KeysError> {
     file::create(path, &ring)?;
     let place = path.display();
     let mut text = format!(
-        "{place} holds key 1 ({}), which seals\ncopy it to every node, name it in `cluster.keys_file`, and let nobody else read it\n",
+        "created {place} with primary key 1 ({})\ncopy it to every node, set \
+         `cluster.keys_file` to its path, and keep it secret\n",
         ring.first().fingerprint()
     );
     if std::fs::metadata(path).is_ok_and(|file| file.uid() == 0) {
         text +=
-            &format!("it is root's: a node that runs as another user needs `chown USER {place}`\n");
+            &format!("the file is owned by root; if the node runs as another user, run `chown USER \
+                 {place}`\n");
     }
     Ok(text)
 }
@@ -61,11 +63,11 @@ pub fn list(path: &Path) -> Result<String, KeysError> {
     let ring = file::read_typed(path)?;
     let mut text = "KEY  FINGERPRINT  USE\n".to_owned();
     for key in ring.keys() {
-        let what = if key.id == ring.first().id { "seals and opens" } else { "opens" };
+        let what = if key.id == ring.first().id { "encrypt and decrypt" } else { "decrypt only" };
         text += &format!("{:3}  {}     {what}\n", key.id, key.fingerprint());
     }
     if file::open_to_others(path) {
-        text += &format!("others may read it: chmod 600 {}\n", path.display());
+        text += &format!("warning: other users can read the file; run `chmod 600 {}`\n", path.display());
     }
     Ok(text)
 }
@@ -86,15 +88,16 @@ pub fn install(path: &Path, from: Option<&Path>) -> Result<String, KeysError> {
         }
     };
     if added.is_empty() {
-        return Ok(format!("{} has all of these keys already\n", path.display()));
+        return Ok(format!("{} already contains all of these keys\n", path.display()));
     }
     file::replace(path, &ring)?;
     let mut text = String::new();
     for key in ring.keys().filter(|key| added.contains(&key.id)) {
-        text += &format!("key {} ({}) opens, and does not seal yet\n", key.id, key.fingerprint());
+        text += &format!("installed key {} ({}) for decryption only\n", key.id, key.fingerprint());
     }
     let next = added.last().copied().unwrap_or(KeyId::MIN);
-    Ok(text + &format!("when every node has it (`tidegate members`): `tidegate keys use {next}`\n"))
+    Ok(text + &format!("once every node has it (check with `tidegate members`), run `tidegate keys use \
+         {next}`\n"))
 }
 
 /// Step two: the key seals; the one before still opens.
@@ -105,12 +108,13 @@ pub fn put_first(path: &Path, id: KeyId) -> Result<String, KeysError> {
     let mut ring = file::read(path)?;
     let former = ring.first().id;
     if former == id {
-        return Ok(format!("key {id} seals already\n"));
+        return Ok(format!("key {id} is already the primary key\n"));
     }
     ring.put_first(id)?;
     file::replace(path, &ring)?;
     Ok(format!(
-        "key {id} seals, key {former} still opens\nwhen every node seals with it: `tidegate keys remove {former}`\n"
+        "key {id} is now the primary key, and key {former} only decrypts\nonce every node \
+         uses key {id}, run `tidegate keys remove {former}`\n"
     ))
 }
 
@@ -122,7 +126,7 @@ pub fn remove(path: &Path, id: KeyId) -> Result<String, KeysError> {
     let mut ring = file::read(path)?;
     ring.remove(id)?;
     file::replace(path, &ring)?;
-    Ok(format!("key {id} is gone\n"))
+    Ok(format!("removed key {id}\n"))
 }
 
 fn random<const N: usize>() -> Result<[u8; N], KeysError> {

@@ -109,7 +109,7 @@ impl LastGood {
         let text = fs::read(&file).map_err(|error| unusable(&error))?;
         let kept: Kept = serde_json::from_slice(&text).map_err(|error| unusable(&error))?;
         if kept.version > VERSION {
-            return Err(unusable(&"a later version has written it"));
+            return Err(unusable(&"it was written by a newer version"));
         }
         let name = config::name_of(path);
         let loaded = match kept.source.load(&name, &kept.dir, &Copies::new()) {

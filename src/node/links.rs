@@ -80,8 +80,8 @@ impl Node {
             },
             Ok(Some(Err(why))) => (None, stream_fault(&why)),
             // It is no member to this one.
-            Ok(None) => (None, Some("is no member there".to_owned())),
-            Err(_) => (None, Some(format!("did not answer within {BACK_TIMEOUT:?}"))),
+            Ok(None) => (None, Some("does not list this node as a member".to_owned())),
+            Err(_) => (None, Some(format!("did not respond within {BACK_TIMEOUT:?}"))),
         };
         Hearing { heard_s, ahead_ms, fault, pinged: asker.is_some() }
     }
@@ -149,7 +149,7 @@ async fn absent_link(peer: AbsentPeer) -> AbsentLink {
     let (fault, refused, hangs) = match opened {
         Ok(Ok(stream)) => (None, false, hangs(stream).await),
         Ok(Err(why)) => (Some(why.to_string()), why.kind() == ErrorKind::ConnectionRefused, false),
-        Err(_) => (Some(format!("no answer within {BACK_TIMEOUT:?}")), false, false),
+        Err(_) => (Some(format!("timed out after {BACK_TIMEOUT:?}")), false, false),
     };
     AbsentLink {
         node: peer.name.to_string(),

@@ -35,7 +35,7 @@ fn remedy(error: &io::Error, address: &SocketAddr) -> String {
     }
     let remedy = match error.kind() {
         io::ErrorKind::PermissionDenied => {
-            "; ports below 1024 need CAP_NET_BIND_SERVICE: grant it, or choose another port"
+            "; ports below 1024 require CAP_NET_BIND_SERVICE: grant it, or choose another port"
         }
         io::ErrorKind::AddrNotAvailable => "; this host has no such address",
         _ => "",
@@ -57,7 +57,7 @@ fn warn_if_absent(address: SocketAddr) {
     if !has_address(address) {
         tracing::warn!(
             listen = %address,
-            "this host does not have the address now: connections come when it has it"
+            "listen address is not assigned to this host yet"
         );
     }
 }

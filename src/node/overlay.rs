@@ -194,10 +194,10 @@ pub(super) fn entries(plan: &Plan, store: &OverrideStore, now: Instant) -> Vec<O
     let mut all: Vec<OverrideEntry> = active(store, now)
         .map(|(target, since_ms, entry, _)| {
             let idle = match pools.get(&target.rule) {
-                None if target.rule.0.contains('/') => Some("no rule or route of this name here"),
-                None => Some("no rule of this name here"),
+                None if target.rule.0.contains('/') => Some("this node has no rule or route with this name"),
+                None => Some("this node has no rule with this name"),
                 Some(pool) if !applies(entry.value, configured(pool, &target.backend)) => {
-                    Some("the file says something else of this backend than it did then")
+                    Some("the backend's configuration differs from when the override was issued")
                 }
                 Some(_) => None,
             };
@@ -346,7 +346,7 @@ rules:
         let of_any = drained.iter().filter(|(_, backends)| !backends.is_empty());
         assert_eq!(of_any.map(|(name, _)| name.to_string()).collect::<Vec<_>>(), ["web/b"]);
         let idle = entries(&file, &store, now).into_iter().filter_map(|entry| entry.idle);
-        assert_eq!(idle.collect::<Vec<_>>(), ["no rule or route of this name here"]);
+        assert_eq!(idle.collect::<Vec<_>>(), ["this node has no rule or route with this name"]);
     }
 
     /// Nodes of several versions compare them: a drain must apply on all.

@@ -100,7 +100,7 @@ impl Node {
         if changed {
             let cut = self.workers.cut_banned(&self.bans.current());
             if cut > 0 {
-                tracing::info!(target: LOG, connections = cut, "live connections of banned clients are cut");
+                tracing::info!(target: LOG, connections = cut, "closed connections of banned clients");
             }
         }
     }

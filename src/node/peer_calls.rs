@@ -153,13 +153,13 @@ pub(super) fn read<T: DeserializeOwned>(answer: &[u8]) -> Result<T, String> {
         Ok(Reply::Answer(answer)) => parse(&answer),
         Ok(Reply::Refused(why)) => Err(why),
         Ok(Reply::UnknownQuestion) => Err(NoAnswer::Older.to_string()),
-        Err(error) => Err(format!("gave an answer that this node cannot read: {error}")),
+        Err(error) => Err(format!("sent a response that this node cannot parse: {error}")),
     }
 }
 
 fn parse<T: DeserializeOwned>(answer: &RawValue) -> Result<T, String> {
     serde_json::from_str(answer.get())
-        .map_err(|error| format!("gave an answer that this node cannot read: {error}"))
+        .map_err(|error| format!("sent a response that this node cannot parse: {error}"))
 }
 
 impl<T> FromNodes<T> {

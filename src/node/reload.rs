@@ -14,8 +14,7 @@ use crate::cluster::transport::keyring::{self, Keyring, RingError};
 use crate::config::{self, FileFingerprints};
 
 /// What is said when a node is to read such a configuration again.
-const READ_ONCE: &str = "there is nothing to read again: this node had its configuration from standard input or \
-                         another pipe";
+const READ_ONCE: &str = "cannot reload a configuration that was read from standard input or a pipe";
 
 /// Changed rules that are logged one by one.
 const MOST_LOGGED: usize = 20;
@@ -67,14 +66,15 @@ impl Node {
             // The file may have been faulty and be as before again.
             if !self.config_is_good() {
                 let text =
-                    format!("{} has a good configuration again, the one that it runs", self.name);
+                    format!("{} has a valid configuration file again, identical to the running \
+                         configuration", self.name);
                 self.tell(EventKind::ConfigReloaded, text);
             }
             // A referenced file may have changed and already have been applied by its watcher.
             let changes = Some(Changes::between(&self.plan(), &plan)).filter(|it| !it.is_empty());
             match &changes {
                 Some(changes) => log_changes(changes),
-                None => tracing::info!("reload: nothing has changed"),
+                None => tracing::info!("reload: no changes"),
             }
             self.reload_status.applied(&plan.digest, changes);
             // It may be written otherwise, with the same meaning.
@@ -84,7 +84,7 @@ impl Node {
         log_warnings(&warnings, path);
         let keys = waiting_for_restart(&self.boot_plan, &plan);
         if !keys.is_empty() {
-            tracing::warn!(keys = keys.join(", "), "changed keys that wait for a restart");
+            tracing::warn!(keys = keys.join(", "), "changed settings require a restart");
         }
         let was_waiting = waiting_for_restart(&self.boot_plan, &self.plan());
         let changes = Changes::applied(&self.boot_plan, &self.plan(), &plan);
@@ -97,7 +97,7 @@ impl Node {
                     0 if keys.is_empty() && !was_waiting.is_empty() => {
                         format!("a restart is no longer needed for {}", was_waiting.join(", "))
                     }
-                    0 if keys.is_empty() => "files that it names changed".to_owned(),
+                    0 if keys.is_empty() => "referenced files changed".to_owned(),
                     0 => format!("a restart will apply {}", keys.join(", ")),
                     1..=MOST_TOLD => {
                         let rules: Vec<_> = changes.rules.iter().map(ToString::to_string).collect();
@@ -105,7 +105,7 @@ impl Node {
                     }
                     more => format!("{more} rules added, changed or removed"),
                 };
-                let text = format!("{} runs another configuration: {what}", self.name);
+                let text = format!("{} reloaded its configuration: {what}", self.name);
                 self.tell(EventKind::ConfigReloaded, text);
                 self.tell_expiring();
                 self.reload_status.applied(&digest, Some(changes));
@@ -125,14 +125,14 @@ impl Node {
         // As on SIGHUP: whatever the file says, log rotation has moved the log.
         self.reopen_access_log();
         if *self.draining.borrow() {
-            return Err("this node is draining and reads no configuration any more".to_owned());
+            return Err("this node is draining and no longer reloads its configuration".to_owned());
         }
         if self.came_by_pipe.load(Relaxed) {
-            return Err(format!("{READ_ONCE}; the access log is opened anew"));
+            return Err(format!("{READ_ONCE}; the access log was reopened"));
         }
         if !self.takes_reloads.load(Relaxed) {
-            let why = "this node has no file that could be read again, or is still starting: then ask \
-                       again when it is ready";
+            let why = "this node is still starting or has no configuration file; retry when it is \
+                 ready";
             return Err(why.to_owned());
         }
         let number = self.reload_status.ask();
@@ -155,7 +155,8 @@ impl Node {
     /// `since` runs. `files` are those that the refused one names.
     pub(super) fn fell_back(&self, since: &str, why: &str, files: FileFingerprints) {
         *self.refused_files.lock() = files;
-        log_each(&format!("refused at start, the last good configuration of {since} runs"), why);
+        log_each(&format!("configuration rejected at startup, running the last good configuration from \
+             {since}"), why);
         self.tell_refused(why);
         self.reload_status.fell_back(since, why.to_owned());
     }
@@ -166,7 +167,7 @@ impl Node {
         let known = self.reload_status.status().error;
         if known.is_none_or(|known| known.lines().next().unwrap_or_default() != first) {
             let why = first_fault(why, ALL_FAULTS);
-            let text = format!("{} refused its configuration: {why}", self.name);
+            let text = format!("{} rejected its configuration: {why}", self.name);
             self.tell(EventKind::ConfigRefused, text);
         }
     }
@@ -174,7 +175,7 @@ impl Node {
     /// Whoever runs the node is asked to reload, and the configuration came from standard input. Keys and
     /// certificates are files all the same.
     pub(super) async fn reload_without_file(&self) {
-        tracing::info!("{READ_ONCE}; its keys and certificates are read");
+        tracing::info!("{READ_ONCE}; reloading only keys and certificates");
         // Faults are in the log and in `status`.
         let _ = self.reload_keys();
         self.reload_certificates().await;
@@ -202,8 +203,8 @@ impl Node {
             match self.apply_plan(plan).await {
                 Ok(()) => {
                     outcome = Reload::Applied;
-                    tracing::info!("certificates and users were read anew");
-                    let text = format!("{} read certificates and users anew", self.name);
+                    tracing::info!("certificates and credentials reloaded");
+                    let text = format!("{} reloaded its certificates and credentials", self.name);
                     self.tell(EventKind::CertificatesRenewed, text);
                     self.warn_of_expiry();
                 }
@@ -213,10 +214,10 @@ impl Node {
         let result = if errors.is_empty() { Ok(outcome) } else { Err(errors.join("\n")) };
         match &result {
             Ok(Reload::Unchanged) if self.certificates_fault.lock().is_some() => {
-                tracing::info!("the files of certificates and users are good again, and as before");
+                tracing::info!("certificate and credential files are valid again and unchanged");
             }
             Ok(_) => {}
-            Err(errors) => log_each("the certificates and users in use stay", errors),
+            Err(errors) => log_each("keeping the previous certificates and credentials", errors),
         }
         *self.certificates_fault.lock() = result.clone().err();
         result.unwrap_or(Reload::Refused)
@@ -233,11 +234,11 @@ impl Node {
         };
         let read = keyring::file::read(&keys.file).map_err(|error| error.to_string());
         let result = read.and_then(|ring| {
-            let describe = |error| format!("the keys {}: {error}", keys.file.display());
+            let describe = |error| format!("key file {}: {error}", keys.file.display());
             self.apply_keys(&Arc::new(ring)).map_err(describe)
         });
         if let Err(fault) = &result {
-            tracing::error!("the keys in use stay: {fault}");
+            tracing::error!("keeping the previous gossip keys: {fault}");
         }
         *self.keys_fault.lock() = result.clone().err();
         result
@@ -247,14 +248,14 @@ impl Node {
         let Some(cluster) = &self.cluster else { return Ok(()) };
         if cluster.rekey(ring)? {
             self.rule_deps.cookie_keys.publish(ring.roots());
-            tracing::info!(seals = %ring.first().id, keys = ?ring.ids(), "the keys of gossip changed");
+            tracing::info!(seals = %ring.first().id, keys = ?ring.ids(), "gossip keys changed");
         }
         Ok(())
     }
 
     fn refused(&self, why: &dyn std::fmt::Display) -> Reload {
         let why = why.to_string();
-        log_each("reload refused, the running configuration stays", &why);
+        log_each("reload rejected, keeping the previous configuration", &why);
         self.tell_refused(&why);
         self.reload_status.refused(why);
         Reload::Refused

@@ -113,9 +113,9 @@ fn log_descriptor_limit() {
     match raise_descriptor_limit() {
         Ok(limit) => {
             let connections = connections_for(limit);
-            tracing::info!(descriptors = limit, connections, "open files allow this many");
+            tracing::info!(descriptors = limit, connections, "file descriptor limit");
         }
-        Err(error) => tracing::warn!(%error, "cannot raise the limit of open files"),
+        Err(error) => tracing::warn!(%error, "cannot raise the file descriptor limit"),
     }
 }
 
@@ -255,10 +255,10 @@ fn keep(last_good: Option<&LastGood>, node: &Node, retry: &mut Retry) {
     }
     let dir = last_good.dir().display();
     match result {
-        Ok(()) => tracing::info!(%dir, "the last good configuration is kept"),
+        Ok(()) => tracing::info!(%dir, "last good configuration saved"),
         Err(error) => tracing::error!(
             %dir, %error,
-            "the last good configuration cannot be kept; the node runs on and tries again"
+            "cannot save the last good configuration; retrying"
         ),
     }
 }
@@ -282,7 +282,7 @@ async fn serve(
 ) -> ExitCode {
     let mut stop = match StopSignals::new() {
         Ok(stop) => stop,
-        Err(error) => return print_failure(&format_args!("cannot listen for signals: {error}")),
+        Err(error) => return print_failure(&format_args!("cannot install signal handlers: {error}")),
     };
     let node = tokio::select! {
         started = start(plan, refusal, &config) => match started {
@@ -320,7 +320,7 @@ async fn serve(
             () = changed(&mut token.watch) => Event::Reload("the admin token changed"),
             changed = files.changed() => match node.refused_files().contains_any(&changed) {
                 false => Event::Certificates,
-                true => Event::Reload("a file that the refused configuration names changed"),
+                true => Event::Reload("a file referenced by the rejected configuration changed"),
             },
             name = stop.received() => Event::Stop(name),
             () = node.leave_requested() => Event::Stop("`tidegate leave`"),
@@ -362,7 +362,7 @@ async fn serve(
         biased;
         _ = node.drain() => {}
         _ = service_manager::draining(&node) => {}
-        name = stop.received() => tracing::warn!(name, "second signal: stopping at once"),
+        name = stop.received() => tracing::warn!(name, "second signal: stopping immediately"),
     }
     ExitCode::SUCCESS
 }

@@ -74,7 +74,7 @@ pub(super) async fn watch(node: Weak<Node>) {
             None => send(format!("{keep_alive}STATUS={}\n", status_line(&node))),
             Some(threads) => tracing::error!(
                 threads,
-                "no sign of life: the watchdog restarts this node if that lasts"
+                "threads are unresponsive; the watchdog will restart the node if this persists"
             ),
         }
     }
@@ -113,7 +113,7 @@ fn status_line(node: &Node) -> String {
     if let Some(fault) = fault {
         let _ = write!(
             line,
-            "; the configuration was refused: {}",
+            "; the configuration was rejected: {}",
             one_line(&first_fault(&fault, "see `tidegate status`"))
         );
     }

@@ -19,14 +19,14 @@ pub(super) struct User {
 /// There is none, or this process is not root's, in words.
 pub(super) fn take_rights(name: &str) -> Result<(), String> {
     let read = |path: &str| {
-        fs::read_to_string(path).map_err(|error| format!("{path} cannot be read: {error}"))
+        fs::read_to_string(path).map_err(|error| format!("cannot read {path}: {error}"))
     };
     let user = find(name, &read("/etc/passwd")?, &read("/etc/group").unwrap_or_default());
     let user = user.ok_or_else(|| {
-        format!("/etc/passwd has no user `{name}`: name the one that the node runs as")
+        format!("user `{name}` not found in /etc/passwd; specify the user that runs the node")
     })?;
     become_user(user.id, user.group, &user.groups)
-        .map_err(|error| format!("cannot take the rights of `{name}`: {error}; only root can"))
+        .map_err(|error| format!("cannot switch to user `{name}`: {error}; `--as` requires root"))
 }
 
 /// The user `name` of this machine, if there is one.
@@ -73,7 +73,7 @@ tidegate:x:997:
         assert_eq!(find("tidegate", PASSWD, GROUP), Some(user));
         assert_eq!(find("broken", PASSWD, GROUP), None);
         assert_eq!(find("nobody", PASSWD, GROUP), None);
-        assert!(take_rights("no such user").unwrap_err().contains("has no user `no such user`"));
+        assert!(take_rights("no such user").unwrap_err().contains("user `no such user` not found"));
     }
 
     proptest! {

@@ -57,7 +57,7 @@ impl Server {
             true => BufReader::new(child.stderr.take().unwrap()).read_line(&mut line).unwrap(),
             false => BufReader::new(said.take().unwrap()).read_line(&mut line).unwrap(),
         };
-        let address = line.split("listens on ").nth(1).unwrap_or_else(|| panic!("{line}"));
+        let address = line.split("listening on ").nth(1).unwrap_or_else(|| panic!("{line}"));
         let address = address.split_whitespace().next().unwrap().to_owned();
         Server { child, address, said }
     }
@@ -147,11 +147,11 @@ fn answers_are_counted_by_status_and_refusals_alone_are_a_failure() {
     assert_eq!(output.status.code(), Some(1));
     let table = text(&output.stdout);
     assert!(table.contains("status 503") && table.contains("non-2xx, ms"), "{table}");
-    assert!(text(&output.stderr).contains("no answer had a status below 400"));
+    assert!(text(&output.stderr).contains("no response had a status below 400"));
 
     let plain = bench(&format!("http https://{}/ --duration 200ms", backend.address));
     let said = text(&plain.stderr);
-    assert!(said.contains("the peer speaks no TLS; without TLS write `http://`"), "{said}");
+    assert!(said.contains("the peer speaks no TLS; for a plaintext server, use `http://`"), "{said}");
 }
 
 #[test]
@@ -261,9 +261,9 @@ fn what_cannot_be_measured_is_said_at_once() {
         (&format!("http {refusing}"), 1, "is anything listening there?"),
         (&format!("connect {refusing} --duration 1h"), 1, "is anything listening there?"),
         ("http ftp://127.0.0.1:1", 2, "write `http` or `https`"),
-        ("http http://127.0.0.1:1/ --insecure", 2, "write `https://`"),
+        ("http http://127.0.0.1:1/ --insecure", 2, "require an `https://` URL"),
         ("echo 127.0.0.1:1 --ca a.crt", 2, "add `--tls`"),
-        ("connect 127.0.0.1:1 --threads 9 --connections 3", 2, "write `--threads 3` or less"),
+        ("connect 127.0.0.1:1 --threads 9 --connections 3", 2, "use `--threads 3` or less"),
         ("connect 127.0.0.1:1 --rate 0.01 --duration 1s", 2, "a longer `--duration`"),
         ("connect 127.0.0.1:1 --connections 64000", 2, "raise `ulimit -Hn`"),
         ("source 127.0.0.1:1 --rate 10M", 2, "write `10MiB`"),

@@ -427,8 +427,8 @@ fn the_doctor_sees_at_once_that_datagrams_go_one_way_alone() {
     };
     firewall("-A");
     let want = [
-        vec!["no datagram of this node comes to the peer (lb2 at 10.0.0.2:9090)"],
-        vec!["no datagram of the peer comes here (lb1 at 10.0.0.1:9090)"],
+        vec!["no UDP datagrams from this node reach the peer (lb2 at 10.0.0.2:9090)"],
+        vec!["no UDP datagrams arrive from the peer (lb1 at 10.0.0.1:9090)"],
         vec![],
     ];
     // What came just before still counts.

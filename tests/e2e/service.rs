@@ -182,7 +182,7 @@ fn tells_faults(machine: &Machine) {
     assert!(!machine.says("systemctl reload tidegate").0, "a bad file was taken");
     let told = machine.says("systemctl status --no-pager --lines 20 tidegate").1;
     assert!(told.contains("workers: "), "{told}");
-    let refused = || machine.property("StatusText").contains("refused: ").then_some(());
+    let refused = || machine.property("StatusText").contains("rejected: ").then_some(());
     until("the line of status tells it", SOON, refused);
     machine.does(
         "cd /var/log/tidegate; echo a line > access.log; logrotate --force /etc/logrotate.d/tidegate",

@@ -47,7 +47,7 @@ fn top_shows_the_cluster_and_leaves_the_terminal_as_it_was() {
     trio.nodes[2].kill();
     wait_for(&mut terminal, &["failed", COLOR]);
     trio.nodes[0].relaunch();
-    wait_for(&mut terminal, &["old"]);
+    wait_for(&mut terminal, &["stale"]);
     // Its rule listens on a port of its own: so says the verdict, once there is one again.
     wait_for(&mut terminal, &["another", "configuration"]);
 

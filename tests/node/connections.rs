@@ -100,7 +100,7 @@ async fn a_backend_is_found_by_its_name_and_nobody_ends_everything_by_mistake() 
 
     let refused = client(&world).kill_connections(&ConnectionFilter::default(), true).await;
     let refused = refused.unwrap_err().to_string();
-    assert!(refused.contains("name which connections to end"), "{refused}");
+    assert!(refused.contains("specify which connections to close"), "{refused}");
     let typo = client(&world).view::<Connections>("/api/v1/connections?clinet=10.0.0.1").await;
     assert!(typo.unwrap_err().to_string().contains("`clinet`"));
     assert!(live[0].echoes().await);

@@ -163,7 +163,7 @@ async fn a_drained_backend_gets_no_new_connection_on_any_node_and_keeps_its_live
     let backend = goes.address.to_string();
     let done =
         run_command(&nodes[1], CommandKind::Drain, json!({ "backend": backend })).await.unwrap();
-    assert_eq!(done, format!("{backend} takes no new connections in web"));
+    assert_eq!(done, format!("{backend} is drained in web"));
     for node in &nodes {
         until("it is shown as drained", || async { state_of(node, &goes).await == "drain" }).await;
     }
@@ -210,7 +210,7 @@ async fn a_drain_that_cuts_ends_the_live_connections_of_that_backend_on_every_no
     let backend = goes.address.to_string();
     let body = json!({ "backend": backend, "cut": true });
     let done = run_command(&nodes[1], CommandKind::Drain, body).await.unwrap();
-    let expected = format!("{backend} takes no new connections in web, live connections are cut");
+    let expected = format!("{backend} is drained in web; its open connections are closed");
     assert_eq!(done, expected);
     for node in &nodes {
         until("the cut is told", || async { outcomes(node, "drain_cut").await == 1 }).await;
@@ -282,7 +282,7 @@ async fn who_asks_behind_a_command_sees_its_effect_and_hears_when_a_restart_forg
     let host = host();
     let world = World::start(host, &web_rule(host, &backends_of(&[&one, &other]))).await;
     let address = one.address.to_string();
-    let forgotten = "a restart of this node forgets that";
+    let forgotten = "will be lost if the node restarts";
     for _ in 0..20 {
         let about = json!({ "backend": address });
         let done = run_command(&world, CommandKind::Drain, about.clone()).await.unwrap();
@@ -448,9 +448,9 @@ async fn a_node_without_a_cluster_takes_the_same_commands_and_explains_refusals(
         (CommandKind::Ban, json!({ "client": "here" }), "neither an address nor a network"),
         (CommandKind::Unban, json!({ "client": "10.0.0.1" }), "is not banned"),
         (CommandKind::Drain, json!({ "backend": "10.0.0.1:80" }), &*format!("{both} (web)")),
-        (CommandKind::Drain, json!({ "backend": &address, "rule": "wbe" }), "there are: web, api"),
+        (CommandKind::Drain, json!({ "backend": &address, "rule": "wbe" }), "available: web, api"),
         (CommandKind::Undrain, json!({ "backend": &address }), "is not drained"),
-        (CommandKind::Add, json!({ "backend": "10.0.0.1:80" }), "name the rule with `--rule`"),
+        (CommandKind::Add, json!({ "backend": "10.0.0.1:80" }), "select a rule with `--rule`"),
         (CommandKind::Add, json!({ "backend": format!("{host}:8001"), "rule": "web" }), "a loop"),
         (CommandKind::SetWeight, json!({ "backend": &both, "weight": 1 }), "several rules"),
         (CommandKind::Remove, json!({ "backend": &both, "rule": "web" }), "the last backend"),
@@ -460,7 +460,7 @@ async fn a_node_without_a_cluster_takes_the_same_commands_and_explains_refusals(
     }
     // Of several rules, each that has it.
     let done = run_command(&world, CommandKind::Drain, json!({ "backend": &both })).await.unwrap();
-    assert!(done.contains("in web, api; no other can be used, so the clients of web "), "{done}");
+    assert!(done.contains("in web, api; no other backend is available, so clients of web "), "{done}");
     assert!(!served(world.at(8001)).await);
     assert!(served(world.at(8002)).await);
 }
@@ -532,7 +532,7 @@ async fn a_backend_of_a_name_is_drained_undrained_and_weighed_by_its_name_and_it
             assert!(shown.contains("# drained at"), "{case}: {shown}");
             let done =
                 run_command(&world, CommandKind::Undrain, json!({ "backend": undrained })).await;
-            assert_eq!(done.unwrap(), format!("{undrained} takes connections again in web"));
+            assert_eq!(done.unwrap(), format!("{undrained} is back in service in web"));
             assert_eq!(state_of(&world, &one).await, "up", "{case}");
             assert_eq!(world.view::<Status>("/api/v1/status").await.overlay, [], "{case}");
         }
@@ -560,7 +560,7 @@ async fn a_server_that_a_rule_has_by_its_name_or_its_address_is_not_added_by_the
         until("it is up", || async { state_of(&world, &backend).await == "up" }).await;
         let refused = run_command(&world, CommandKind::Add, json!({ "backend": added })).await;
         let refused = refused.unwrap_err();
-        let expected = format!("web has {added} already, as {there}; change its share with ");
+        let expected = format!("web already has {added}, as {there}; change its weight with ");
         assert!(refused.contains(&expected), "{refused}");
         let shown: Backends = world.view("/api/v1/backends").await;
         assert_eq!(shown.backends.len(), 1);

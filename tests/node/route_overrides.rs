@@ -139,7 +139,7 @@ cluster: {{ node_name: "{own}", bind_addr: "{own}:9090", peers: ["{}:9090", "{}:
 
     let about = json!({ "backend": leaves, "rule": "web", "route": "a" });
     let done = run_command(&nodes[0], Drain, about).await.unwrap();
-    assert_eq!(done, format!("{leaves} takes no new connections in web/a"));
+    assert_eq!(done, format!("{leaves} is drained in web/a"));
     for node in &nodes {
         until("it is shown", || async { shown(node, "web/a", &goes).await == "drain 1" }).await;
         until("the other is back", || async { shown(node, "web/a", &stays).await == "up 1" }).await;
@@ -156,14 +156,14 @@ cluster: {{ node_name: "{own}", bind_addr: "{own}:9090", peers: ["{}:9090", "{}:
 
     // Without a route it goes wherever it serves: there is no other for the rest.
     let done = run_command(&nodes[1], Drain, json!({ "backend": leaves })).await.unwrap();
-    let refused = "; no other can be used, so the clients of web are refused";
-    assert_eq!(done, format!("{leaves} takes no new connections in web, web/a{refused}"));
+    let refused = "; no other backend is available, so clients of web will be rejected";
+    assert_eq!(done, format!("{leaves} is drained in web, web/a{refused}"));
     for node in &nodes {
         until("nobody serves", || async { who(node.at(8001), "/").await == ["503"] }).await;
         assert_eq!(who(node.at(8001), "/a").await, ["stays"]);
     }
     let done = run_command(&nodes[0], Undrain, json!({ "backend": leaves })).await.unwrap();
-    assert_eq!(done, format!("{leaves} takes connections again in web, web/a"));
+    assert_eq!(done, format!("{leaves} is back in service in web, web/a"));
     for node in &nodes {
         until("it serves the rule", || async { who(node.at(8001), "/").await == ["goes"] }).await;
         until("and the route", || async { who(node.at(8001), "/a").await.len() == 2 }).await;
@@ -195,20 +195,20 @@ cluster: {{ enabled: true, bind_addr: "{host}:9090", state_dir: "{}" }}
     let world = World::start(host, &text).await;
     let (first, second) = (one.address.to_string(), two.address.to_string());
     for (kind, body, expected) in [
-        (Add, json!({ "backend": second, "route": "x" }), "no route `x` here; there are: a (web)"),
+        (Add, json!({ "backend": second, "route": "x" }), "unknown route `x`; available: a (web)"),
         (Add, json!({ "backend": second, "route": "b" }), "`--route`: b#1 (web), b#2 (web)"),
         (Add, json!({ "backend": second, "route": "c" }), "the route `c` has no backends"),
         (Add, json!({ "backend": first, "route": "a" }), "backend weight --rule web --route a"),
         (Remove, json!({ "backend": first, "route": "a" }), "the last backend of web/a"),
-        (Drain, json!({ "backend": second, "route": "a" }), &*format!("are: {first} (web/a)")),
-        (SetWeight, json!({ "backend": first, "weight": 2, "rule": "web/x" }), "no route `x`"),
+        (Drain, json!({ "backend": second, "route": "a" }), &*format!("available: {first} (web/a)")),
+        (SetWeight, json!({ "backend": first, "weight": 2, "rule": "web/x" }), "unknown route `x`"),
     ] {
         let refused = run_command(&world, kind, body.clone()).await.unwrap_err();
         assert!(refused.contains(expected), "{body}: {refused}");
     }
 
     let done = run_command(&world, Add, json!({ "backend": second, "route": "a" })).await.unwrap();
-    assert_eq!(done, format!("{second} is a backend of web/a"));
+    assert_eq!(done, format!("{second} was added to web/a"));
     until("both serve the route", || async { who(world.at(8001), "/a").await.len() == 2 }).await;
     assert_eq!(who(world.at(8001), "/").await, ["one"]);
     // As `backends` lists the route.

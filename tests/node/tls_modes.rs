@@ -133,10 +133,10 @@ async fn every_mode_of_the_example_serves_whom_it_should_and_refuses_the_others(
     }
     assert!([at(8000), at(8001)].contains(&ground.answers(8446, Some("client.b")).await));
     for (id, words) in [
-        (Some("client.c"), "turned away without an answer"),
-        (Some("revoked"), "our certificate: revoked"),
-        (Some("expired"), "our certificate: expired"),
-        (None, "wants a certificate of ours"),
+        (Some("client.c"), "rejected without a reply"),
+        (Some("revoked"), "client certificate: revoked"),
+        (Some("expired"), "client certificate: expired"),
+        (None, "requires a client certificate"),
     ] {
         let refused = ground.answers(8446, id).await;
         assert!(refused.contains(words), "{id:?}: {refused}");
@@ -154,7 +154,7 @@ async fn every_mode_of_the_example_serves_whom_it_should_and_refuses_the_others(
         assert!(ground.answers(8447, Some("client.a")).await.starts_with(&ground.host.to_string()));
     }
     let refused = ground.answers(8447, Some("client.a")).await;
-    assert!(refused.contains("turned away"), "{refused}");
+    assert!(refused.contains("rejected without a reply"), "{refused}");
     assert!(ground.answers(8447, Some("client.b")).await.starts_with(&ground.host.to_string()));
     assert!(ground.answers(8447, None).await.starts_with(&ground.host.to_string()));
 
@@ -163,7 +163,7 @@ async fn every_mode_of_the_example_serves_whom_it_should_and_refuses_the_others(
     let named = ground.send_lines(8448, 1, ground.credentials(None, "db.example.com")).await;
     assert_eq!(named.upstreams().get(&at(8002)), Some(&1));
     let nowhere = ground.send_lines(8448, 1, ground.credentials(None, "example.net")).await;
-    assert!(nowhere.refusals().keys().next().unwrap().contains("nothing under the name"));
+    assert!(nowhere.refusals().keys().next().unwrap().contains("not recognize the name"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -181,7 +181,7 @@ async fn a_proxy_header_before_tls_reaches_the_backend_and_without_one_nothing_d
     assert_eq!(all, format!("Reply from upstream {}:8003: hello\n", ground.host));
     let printed = ground.printed.lock().unwrap().clone();
     assert!(
-        printed.iter().any(|line| line.ends_with(" for 192.0.2.7:4000 says: hello")),
+        printed.iter().any(|line| line.ends_with(" for 192.0.2.7:4000 sent: hello")),
         "{printed:?}"
     );
     assert_eq!(

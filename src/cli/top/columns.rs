@@ -19,7 +19,7 @@ const WIDEST: usize = 60;
 pub(super) fn draw(frame: &mut Frame<'_>, state: &State, area: Rect) {
     let table = &state.table;
     if table.rows.is_empty() {
-        let why = if state.filter.is_empty() { "none" } else { "none matches the filter" };
+        let why = if state.filter.is_empty() { "none" } else { "no rows match the filter" };
         frame.render_widget(Text::from(why).dim(), area);
         return;
     }

@@ -19,22 +19,22 @@ pub(super) enum Wish {
 }
 
 pub(super) const HELP: &str = "\
-1-8 Tab ← →    another list
-↑ ↓ PgUp PgDn  another row, Home End
-Enter          all columns of the row
-/ F4           filter, Esc shows all
-> < F6         sort by another column
-I              the other way round
-Space          hold the screen
+1-8 Tab ← →    switch view
+↑ ↓ PgUp PgDn  select a row (also Home, End)
+Enter          show row details
+/ F4           filter (Esc clears)
+> < F6         change the sort column
+I              reverse the sort order
+Space          pause or resume
 d F9           drain the backend
-u              undrain it, lift a ban
-w F7 F8        its weight
+u              undrain or unban
+w F7 F8        change the weight
 b              ban a client
 R              reload the configuration
-Ctrl-Z         to the shell, `fg` back
+Ctrl-Z         suspend (`fg` resumes)
 q F10          quit
 
-!! clients suffer   ! look at it";
+!! critical    ! warning";
 
 /// The keys that the last line names, in the order in which they give way to a narrow terminal.
 pub(super) fn hints(view: View) -> Vec<(&'static str, &'static str)> {
@@ -169,7 +169,7 @@ fn ask(state: &mut State, key: char) {
     let question = match (key, subject) {
         ('R', _) => Question::yes_or_no(
             format!(
-                "Read the configuration of {} again? A file with faults changes nothing.",
+                "Reload the configuration on {}? An invalid file changes nothing.",
                 state.overview.node
             ),
             Order::Reload,
@@ -177,18 +177,18 @@ fn ask(state: &mut State, key: char) {
         ('b', Subject::Client(client)) => Question::ban(Some(&client)),
         ('b', _) => Question::ban(None),
         ('u', Subject::Ban(client)) => {
-            Question::yes_or_no(format!("Lift the ban of {client}?"), Order::Unban { client })
+            Question::yes_or_no(format!("Unban {client}?"), Order::Unban { client })
         }
         ('d', Subject::Backend { address, .. }) => Question::yes_or_no(
             format!(
-                "Drain {address}? It gets nothing new on any node, in {}. Live connections go on.",
+                "Drain {address} on every node, in {}? Open connections are not closed.",
                 places(&state.overview.backends, &address)
             ),
             Order::Drain { backend: address, cut: false, force: false },
         ),
         ('u', Subject::Backend { address, .. }) => Question::yes_or_no(
             format!(
-                "Take {address} in again, on every node, in {}?",
+                "Undrain {address} on every node, in {}?",
                 places(&state.overview.backends, &address)
             ),
             Order::Undrain { backend: address },
@@ -202,7 +202,7 @@ fn ask(state: &mut State, key: char) {
             Question::weight(rule_and_route(&state.overview.rules, &rule), &name, weight)
         }
         _ => {
-            state.message = "select a backend, or a ban".to_owned();
+            state.message = "select a backend or a ban first".to_owned();
             return;
         }
     };
@@ -306,7 +306,7 @@ mod tests {
         let mut state = state();
         keys(&mut state, "d");
         let Mode::Ask(question) = &state.mode else { panic!("{:?}", state.mode) };
-        assert!(question.text.contains("on any node, in web. Live"), "{}", question.text);
+        assert!(question.text.contains("on every node, in web? Open"), "{}", question.text);
     }
 
     #[test]

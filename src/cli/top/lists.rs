@@ -52,7 +52,7 @@ pub(super) fn table(
                 ("COUNTS", Text),
                 ("ALLOWED", Number),
                 ("ADMITTED/s", Number),
-                ("REFUSED/s", Number),
+                ("REJECTED/s", Number),
             ],
             overview.limits.iter().map(limit).collect(),
         ),
@@ -60,10 +60,10 @@ pub(super) fn table(
             &[
                 ("CLIENT", Text),
                 ("LIMIT", Text),
-                ("REFUSED 5m", Number),
+                ("REJECTED 5m", Number),
                 ("LAST", Number),
                 ("COUNTS", Text),
-                ("AT", Text),
+                ("NODES", Text),
             ],
             overview.clients.iter().map(client).collect(),
         ),
@@ -77,12 +77,12 @@ pub(super) fn table(
                 ("CONFIG", Text),
                 ("ADDRESS", Text),
                 ("VERSION", Text),
-                ("WHY", Text),
+                ("REASON", Text),
             ],
             overview.nodes.iter().map(node).collect(),
         ),
         View::Events => (
-            &[("WHEN (UTC)", Text), ("EVENT", Text), ("SEEN BY", Text)],
+            &[("TIME (UTC)", Text), ("EVENT", Text), ("SEEN BY", Text)],
             events.iter().map(event).collect(),
         ),
         View::Bans => (
@@ -144,7 +144,7 @@ fn open(rule: &RuleRow) -> Cell {
     }
     if rule.waiting > 0 {
         let comma = if open.text.is_empty() { "" } else { ", " };
-        open.text += &format!("{comma}{} wait", count(rule.waiting));
+        open.text += &format!("{comma}{} queued", count(rule.waiting));
         if rule.longest_wait_s >= LONG_WAIT_S {
             open.text += &format!(" {}", seconds(rule.longest_wait_s));
         }
@@ -267,7 +267,7 @@ pub(super) fn event_level(kind: &str) -> Level {
 }
 
 fn ban(ban: &Ban) -> Row {
-    let left = ban.left_s.map_or_else(|| "until lifted".to_owned(), seconds);
+    let left = ban.left_s.map_or_else(|| "permanent".to_owned(), seconds);
     let value = ban.left_s.or(Some(f64::INFINITY));
     Row {
         cells: vec![
@@ -284,7 +284,7 @@ fn ban(ban: &Ban) -> Row {
 fn certificate(certificate: &CertificateRow) -> Row {
     let status = &certificate.status;
     let left =
-        if certificate.left_s > 0.0 { seconds(certificate.left_s) } else { "ended".to_owned() };
+        if certificate.left_s > 0.0 { seconds(certificate.left_s) } else { "expired".to_owned() };
     Row {
         cells: vec![
             (&status.name).into(),
@@ -341,9 +341,9 @@ mod tests {
         let mut full = RuleRow { limit: Some(100), ..full };
         assert_eq!(text(&full), "99/100");
         (full.waiting, full.longest_wait_s) = (12, 3.0);
-        assert_eq!((text(&full), rule(&full).level), ("99/100, 12 wait 3s".into(), Level::Warn));
+        assert_eq!((text(&full), rule(&full).level), ("99/100, 12 queued 3s".into(), Level::Warn));
         let route = RuleRow { route: Some("api".into()), waiting: 1, ..RuleRow::default() };
-        assert_eq!(text(&route), "1 wait");
+        assert_eq!(text(&route), "1 queued");
     }
 
     #[test]

@@ -50,7 +50,8 @@ impl Question {
     pub(super) fn weight((rule, route): (&str, &str), backend: &str, weight: u32) -> Question {
         let slash = if route.is_empty() { "" } else { "/" };
         let text = format!(
-            "Weight of {backend} in {rule}{slash}{route}, on every node? 0 takes no traffic."
+            "Set the weight of {backend} in {rule}{slash}{route} on every node. Weight 0 \
+             receives no new traffic."
         );
         let [rule, route, backend] = [rule, route, backend].map(str::to_owned);
         let order = Order::Weigh { rule, route, backend, weight: String::new(), force: false };
@@ -60,8 +61,8 @@ impl Question {
     /// Whom, where the selected row is of a client; else it is typed.
     pub(super) fn ban(client: Option<&str>) -> Question {
         Question {
-            text: "Ban which client, and for how long? Every node refuses its new connections. Without a time \
-                   until the ban is lifted; with `cut` behind it live ones end as well."
+            text: "Ban a client on every node. Enter ADDRESS [DURATION] [cut]. Without a \
+                 duration the ban is permanent, and `cut` also closes open connections."
                 .to_owned(),
             typed: Some(client.map_or_else(String::new, |client| format!("{client} 10m"))),
             order: Order::Ban { client: String::new(), length: None, cut: false },
@@ -80,7 +81,8 @@ impl Question {
             _ => return None,
         };
         let text = format!(
-            "{backend} is the last backend of {} that can be used: without it, clients are refused. Do it all the same?",
+            "{backend} is the last available backend of {}: without it, clients will be \
+             rejected. Continue?",
             last_of.join(", ")
         );
         Some(Question::yes_or_no(text, order))
@@ -89,9 +91,9 @@ impl Question {
     /// Which keys answer.
     pub(super) fn keys(&self) -> &'static str {
         match (&self.typed, &self.order) {
-            (Some(_), _) => "Enter: do it   Esc: leave it",
+            (Some(_), _) => "Enter: confirm   Esc: cancel",
             (None, Order::Drain { .. }) => {
-                "y: yes   c: yes, and close its live connections   any other key: no"
+                "y: yes   c: yes, and close its open connections   any other key: no"
             }
             (None, _) => "y: yes   any other key: no",
         }

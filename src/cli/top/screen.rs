@@ -61,7 +61,7 @@ fn verdict(state: &State, area: Rect) -> Text<'static> {
     let width = usize::from(area.width);
     let (text, level) = match &state.silent {
         // What stood there is no longer known to hold.
-        Some(why) => (format!("{}: what stands below is old: {why}", overview.node), Level::Bad),
+        Some(why) => (format!("{}: showing stale data: {why}", overview.node), Level::Bad),
         None => (verdict.text.clone(), verdict.level),
     };
     let style = color(state, level).bold();
@@ -159,10 +159,10 @@ fn footer(state: &State, width: u16) -> Line<'static> {
     }
     let mut line = Line::default();
     if state.paused {
-        line.push_span("HELD, Space goes on  ".bold());
+        line.push_span("PAUSED (Space resumes)  ".bold());
     }
     if !state.filter.is_empty() {
-        line.push_span(format!("only: {}  ", printable(&state.filter, LONGEST)).bold());
+        line.push_span(format!("filter: {}  ", printable(&state.filter, LONGEST)).bold());
     }
     for (key, what) in hints(state.view) {
         if line.width() + key.len() + what.len() + 1 > usize::from(width) {

@@ -34,7 +34,7 @@ impl Peer {
     }
 
     pub(super) fn not_served(&self, why: &str) -> String {
-        format!("{self} not served: {why}")
+        format!("{self} rejected: {why}")
     }
 }
 
@@ -61,15 +61,15 @@ pub(super) async fn answer(stream: impl Stream, name: &str, peer: &Peer, print: 
         Ok(Ok(_)) | Err(_) => print(&format!("{peer} opened")),
     }
     let mut count: u64 = 0;
-    let print_line = |line: &[u8]| print(&format!("{peer} says: {}", printable_start(line)));
+    let print_line = |line: &[u8]| print(&format!("{peer} sent: {}", printable_start(line)));
     let ended = answer_each(from, to, name, &mut count, &print_line).await;
     let lines = if count == 1 { "1 line".to_owned() } else { format!("{count} lines") };
     match ended {
         Ok(()) => print(&format!("{peer} closed after {lines}")),
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-            print(&format!("{peer} broke off after {lines}, without TLS's own end"));
+            print(&format!("{peer} disconnected after {lines} without a TLS close_notify"));
         }
-        Err(error) => print(&format!("{peer} broke off after {lines}: {error}")),
+        Err(error) => print(&format!("{peer} disconnected after {lines}: {error}")),
     }
 }
 

@@ -179,10 +179,10 @@ async fn every_line_is_printed_and_answered_by_name() {
     assert_eq!(answers, want.concat());
     for printed in [
         "127.0.0.1 opened",
-        "127.0.0.1 says: hello",
-        "127.0.0.1 says: and \\u{1b}[2J",
-        "127.0.0.1 says: ",
-        "127.0.0.1 says: half",
+        "127.0.0.1 sent: hello",
+        "127.0.0.1 sent: and \\u{1b}[2J",
+        "127.0.0.1 sent: ",
+        "127.0.0.1 sent: half",
         "127.0.0.1 closed after 4 lines",
     ] {
         assert_eq!(next(&mut lines).await, printed);
@@ -205,11 +205,11 @@ async fn a_proxy_header_is_taken_off_and_the_client_it_names_is_printed() {
     let bytes = "PROXY TCP4 192.0.2.7 192.0.2.8 4000 443\r\nhello\n";
     assert_eq!(exchange(address, bytes).await, "Reply from upstream b1: hello\n");
     assert_eq!(next(&mut lines).await, "127.0.0.1 for 192.0.2.7:4000 opened");
-    assert_eq!(next(&mut lines).await, "127.0.0.1 for 192.0.2.7:4000 says: hello");
+    assert_eq!(next(&mut lines).await, "127.0.0.1 for 192.0.2.7:4000 sent: hello");
     assert_eq!(next(&mut lines).await, "127.0.0.1 for 192.0.2.7:4000 closed after 1 line");
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(b"hello\n").await.unwrap();
-    assert_eq!(next(&mut lines).await, "127.0.0.1 not served: no PROXY header");
+    assert_eq!(next(&mut lines).await, "127.0.0.1 rejected: no PROXY header");
 }
 
 #[tokio::test]
@@ -247,12 +247,12 @@ async fn over_mutual_tls_the_clients_name_is_printed_and_a_client_without_one_is
     timeout(DEADLINE, stream.read_to_string(&mut all)).await.unwrap().unwrap();
     assert_eq!(all, "Reply from upstream b1: hello\n");
     assert_eq!(next(&mut lines).await, "127.0.0.1 (client.a) opened");
-    assert_eq!(next(&mut lines).await, "127.0.0.1 (client.a) says: hello");
+    assert_eq!(next(&mut lines).await, "127.0.0.1 (client.a) sent: hello");
     assert_eq!(next(&mut lines).await, "127.0.0.1 (client.a) closed after 1 line");
     let stream = TcpStream::connect(address).await.unwrap();
     // In TLS 1.3 a client learns only later that it is refused.
     let _stream = client(None).connect_plainly(stream).await;
-    assert_eq!(next(&mut lines).await, "127.0.0.1 not served: no client certificate was shown");
+    assert_eq!(next(&mut lines).await, "127.0.0.1 rejected: no client certificate was shown");
 }
 
 #[tokio::test]

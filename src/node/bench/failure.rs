@@ -90,7 +90,7 @@ impl Failure {
     }
 
     pub(super) fn closed() -> Failure {
-        Failure::new(FailureKind::Closed, "the connection was ended before the answer was whole")
+        Failure::new(FailureKind::Closed, "the connection closed before the response was complete")
     }
 }
 
@@ -110,9 +110,9 @@ impl From<HandshakeFault> for Failure {
     fn from(fault: HandshakeFault) -> Failure {
         let remedy = match fault {
             HandshakeFault::Untrusted(_) => {
-                "; `--ca` names its authority, `--insecure` takes any certificate"
+                "; specify its CA with `--ca`, or skip verification with `--insecure`"
             }
-            HandshakeFault::Protocol(_) => "; without TLS write `http://`, or no `--tls`",
+            HandshakeFault::Protocol(_) => "; for a plaintext server, use `http://` or omit `--tls`",
             _ => "",
         };
         Failure::new(FailureKind::Tls, format!("{fault}{remedy}"))

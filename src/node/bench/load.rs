@@ -149,7 +149,7 @@ impl Load {
 }
 
 fn too_late(limit: Duration) -> Failure {
-    Failure::new(FailureKind::Timeout, format!("nothing came within {limit:?}"))
+    Failure::new(FailureKind::Timeout, format!("timed out after {limit:?}"))
 }
 
 /// One after the other.

@@ -113,15 +113,15 @@ impl BenchPlan {
         let needed = self.connections as u64 + OTHER_FILES;
         if needed > files {
             return Some(format!(
-                "{} connections need {needed} open files, and this process may have {files}; raise \
-                 `ulimit -Hn` or write `--connections {}`",
+                "{} connections need {needed} file descriptors, but the limit is {files}; \
+                 raise `ulimit -Hn` or use `--connections {}`",
                 self.connections,
                 files.saturating_sub(OTHER_FILES)
             ));
         }
         if self.threads > self.connections {
             return Some(format!(
-                "{} threads have nothing to do with {} connections; write `--threads {}` or less",
+                "cannot use {} threads for {} connections; use `--threads {}` or less",
                 self.threads, self.connections, self.connections
             ));
         }
@@ -129,7 +129,7 @@ impl BenchPlan {
             && rate * self.duration.as_secs_f64() < 1.0
         {
             return Some(format!(
-                "at {rate} a second nothing is due within {:?}; write a longer `--duration`",
+                "a rate of {rate}/s schedules nothing within {:?}; use a longer `--duration`",
                 self.duration
             ));
         }

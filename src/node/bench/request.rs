@@ -30,16 +30,16 @@ impl Request {
     /// It is none, or one that the framing of the request needs for itself.
     pub fn parse_header(text: &str) -> Result<(HeaderName, HeaderValue), String> {
         let (name, value) =
-            text.split_once(':').ok_or("write a name and a value, for example `Accept: */*`")?;
+            text.split_once(':').ok_or("expected a name and a value, for example `Accept: */*`")?;
         let name: HeaderName =
-            name.trim().parse().map_err(|_| format!("`{}` is not a name", name.escape_debug()))?;
+            name.trim().parse().map_err(|_| format!("`{}` is not a valid header name", name.escape_debug()))?;
         if [CONTENT_LENGTH, http::header::TRANSFER_ENCODING, http::header::CONNECTION]
             .contains(&name)
         {
-            return Err(format!("`{name}` comes from the request itself"));
+            return Err(format!("`{name}` is set automatically and cannot be overridden"));
         }
         let value = HeaderValue::from_str(value.trim());
-        Ok((name, value.map_err(|_| "the value has a control character")?))
+        Ok((name, value.map_err(|_| "the header value contains a control character")?))
     }
 
     fn host(&self) -> &[u8] {

@@ -27,7 +27,7 @@ impl fmt::Display for Report {
         };
         let per_second = |rate: f64| format!("{}/s", humanize::count(rate.round() as u64));
         let what = match *work {
-            "http" => "answers",
+            "http" => "responses",
             "echo" => "echoes",
             "connect" => "connections",
             _ => "",
@@ -52,15 +52,15 @@ impl fmt::Display for Report {
             row("failed", humanize::count(*count), format!("{kind}: {first}"))?;
         }
         for (name, count, why) in [
-            ("unanswered", self.unanswered - self.unsent, "when the run was over"),
-            ("not sent", self.unsent, "no connection was free for them"),
+            ("unfinished", self.unanswered - self.unsent, "still in flight when the run ended"),
+            ("not sent", self.unsent, "no connection was available"),
         ] {
             if count > 0 {
                 row(name, humanize::count(count), why.to_owned())?;
             }
         }
         if let Some(cpus) = self.own_cpus {
-            row("own CPU", format!("{:.0} %", cpus * 100.0), String::new())?;
+            row("client CPU", format!("{:.0}%", cpus * 100.0), String::new())?;
         }
         self.latencies(f)?;
         for remark in self.remarks() {
@@ -88,11 +88,11 @@ impl Report {
         let rows: [Figure; 8] = [
             ("min", |latency| latency.min),
             ("mean", |latency| latency.mean),
-            ("50 %", |latency| latency.p50),
-            ("90 %", |latency| latency.p90),
-            ("99 %", |latency| latency.p99),
-            ("99.9 %", |latency| latency.p99_9),
-            ("99.99 %", |latency| latency.p99_99),
+            ("p50", |latency| latency.p50),
+            ("p90", |latency| latency.p90),
+            ("p99", |latency| latency.p99),
+            ("p99.9", |latency| latency.p99_9),
+            ("p99.99", |latency| latency.p99_99),
             ("max", |latency| latency.max),
         ];
         for (name, of) in rows {
@@ -113,28 +113,29 @@ impl Report {
         match self.rate {
             // What failed at its moment was carried in time.
             Some(rate) if kept + failed as f64 / self.duration_s < rate * KEPT => remarks.push(format!(
-                "{} a second were asked for: the path does not carry them, or there are too few \
-                 `--connections`.",
+                "The target rate of {}/s was not reached: the server or network is saturated, \
+                 or `--connections` is too low.",
                 if is_bulk { humanize::bytes(rate as u64) } else { humanize::rate(rate) }
             )),
             None if self.latency_ms.is_some() && self.work != "connect" => remarks.push(
-                "This is latency under saturation: each connection asks again at once. `--rate` shows \
-                 what clients see below that."
+                "This is latency under saturation: each connection sends its next request \
+                 immediately. Use `--rate` to measure latency at a fixed load."
                     .to_owned(),
             ),
             _ => {}
         }
         if self.own_cpus.is_some_and(|cpus| cpus >= BUSY * self.threads as f64) {
             remarks.push(
-                "This command had no CPU left and may have measured itself: give it more `--threads`, \
-                 or a machine of its own."
+                "The benchmark client was CPU-bound, which may limit the results. Raise \
+                 `--threads`, or run it on a separate host."
                     .to_owned(),
             );
         }
         if self.errors.contains_key("no_local_port") {
             remarks.push(
-                "This machine ran out of ports, as closed connections keep theirs for a minute: see \
-                 net.ipv4.ip_local_port_range and tcp_tw_reuse, or use `--reset`."
+                "This host ran out of ephemeral ports, because closed connections stay in \
+                 TIME_WAIT for a minute. Tune net.ipv4.ip_local_port_range and tcp_tw_reuse, \
+                 or use `--reset`."
                     .to_owned(),
             );
         }
@@ -184,24 +185,24 @@ mod tests {
         let lines: Vec<&str> = text.lines().collect();
         for line in [
             "http 127.0.0.1:8080: 50 connections, 1 thread, 10.0 s",
-            "answers            50000  5000/s",
+            "responses          50000  5000/s",
             "received        10.0 MiB  1.2 MiB/s, 10.0 Mbit/s",
             "status 503             1",
             "failed                 2  reset: by peer",
-            "unanswered            50  when the run was over",
-            "not sent            1000  no connection was free for them",
-            "own CPU             95 %",
+            "unfinished            50  still in flight when the run ended",
+            "not sent            1000  no connection was available",
+            "client CPU           95%",
             "              latency, ms  non-2xx, ms",
-            "99 %                1.500        1.500",
+            "p99                 1.500        1.500",
         ] {
             assert!(lines.contains(&line), "no `{line}` in\n{text}");
         }
-        assert!(text.contains("6000 a second were asked for"), "{text}");
-        assert!(text.contains("measured itself"), "{text}");
+        assert!(text.contains("target rate of 6000/s was not reached"), "{text}");
+        assert!(text.contains("CPU-bound"), "{text}");
         assert!(!text.contains("saturation"), "{text}");
         let refused = BTreeMap::from([("refused", 10_000)]);
         let refused = Report { errors: refused, ..report.clone() }.to_string();
-        assert!(!refused.contains("were asked for"), "{refused}");
+        assert!(!refused.contains("was not reached"), "{refused}");
         assert!(Report { rate: None, ..report }.to_string().contains("saturation"));
     }
 }

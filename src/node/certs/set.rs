@@ -59,7 +59,7 @@ impl<'a> Set<'a> {
 
     /// Makes the authority.
     fn begin(dir: &'a Path, days: u32) -> Result<Self, CertsError> {
-        let failed = |error| failed("the authority", error);
+        let failed = |error| failed("the CA", error);
         let key = KeyPair::generate().map_err(failed)?;
         // Each has a name of its own: of two with the same one, who is asked to trust the other
         // finds bad signatures where there is a stranger.
@@ -71,7 +71,7 @@ impl<'a> Set<'a> {
         let mut set = Set::of(dir, Issuer::new(params, key));
         set.add("ca.crt", certificate.pem(), PUBLIC);
         set.add("ca.key", key_pem, Access::PRIVATE);
-        set.report_file("ca.crt  the authority; ca.key is its key");
+        set.report_file("ca.crt  ca.key  CA certificate");
         Ok(set)
     }
 
@@ -110,9 +110,9 @@ impl<'a> Set<'a> {
         params.serial_number = Some(serial.clone());
         self.sign(&stem, &params)?;
         let what = match name {
-            "revoked" => "a client that is on ca.crl: to be refused where `client_crl` names it",
-            "expired" => "a client whose time was over yesterday: to be refused",
-            _ => "a client",
+            "revoked" => "revoked client certificate (rejected when `client_crl` is set to ca.crl)",
+            "expired" => "expired client certificate (always rejected)",
+            _ => "client certificate",
         };
         self.report_file(&format!("{stem}.crt  {stem}.key  {what}"));
         Ok(serial)
@@ -137,7 +137,7 @@ impl<'a> Set<'a> {
         let made = list.signed_by(&self.issuer).and_then(|list| list.pem());
         let pem = made.map_err(|error| failed("the revocation list", error))?;
         self.add("ca.crl", pem, PUBLIC);
-        self.report_file("ca.crl  the revocation list");
+        self.report_file("ca.crl  certificate revocation list");
         Ok(())
     }
 
@@ -182,7 +182,7 @@ impl<'a> Set<'a> {
             .filter(|path| !made.contains(path) && path.exists())
             .map(|path| {
                 let path = path.display();
-                format!("{path}  of a former authority, and refused by this one: delete it\n")
+                format!("{path}  was signed by a previous CA and will be rejected; delete it\n")
             });
         Ok(self.report.clone() + &former.collect::<String>())
     }

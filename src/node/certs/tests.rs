@@ -146,7 +146,7 @@ fn nothing_is_overwritten_unless_it_is_asked_for() {
     assert_eq!(ca(), before);
     // A second set beside the first one is no overwriting.
     let beside = CertsOptions { wrong_ca: true, ..options.clone() };
-    assert!(make(&beside).unwrap().contains("they stay"));
+    assert!(make(&beside).unwrap().contains("were kept"));
     assert_eq!(ca(), before);
     assert!(make(&beside).is_err(), "now both are there");
     let anew = CertsOptions { force: true, ..options.clone() };
@@ -163,17 +163,17 @@ fn each_file_of_a_former_set_is_kept_and_those_that_outlive_it_are_named() {
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(&path, "mine").unwrap();
         let refused = make(&options).unwrap_err().to_string();
-        assert!(refused.contains(&format!("{name} is there already")), "{refused}");
+        assert!(refused.contains(&format!("{name} already exists")), "{refused}");
         let there = fs::read_dir(path.parent().unwrap()).unwrap();
         let files = there.filter(|entry| entry.as_ref().unwrap().path().is_file());
         assert_eq!((fs::read_to_string(&path).unwrap().as_str(), files.count()), ("mine", 1));
         fs::remove_file(&path).unwrap();
     }
     let report = make(&options).unwrap();
-    assert!(!report.contains("former"), "{report}");
+    assert!(!report.contains("previous CA"), "{report}");
     let report = make(&CertsOptions { force: true, clients: 0, ..options }).unwrap();
     for name in ["client.a", "client.b"] {
-        assert!(report.contains(&format!("{name}.crt  of a former authority")), "{report}");
+        assert!(report.contains(&format!("{name}.crt  was signed by a previous CA")), "{report}");
     }
 }
 
@@ -183,7 +183,7 @@ fn a_name_that_no_client_can_use_is_refused() {
     for name in ["bücher.example", "", "a b", "https://a.example", "a.example:8443", "*", "a.*"] {
         let options = CertsOptions { server_names: vec![name.to_owned()], ..options(dir.path()) };
         let refused = make(&options).unwrap_err().to_string();
-        assert!(refused.contains(&format!("`{name}` is no name of a server")), "{refused}");
+        assert!(refused.contains(&format!("`{name}` is not a valid server name")), "{refused}");
         assert!(!options.dir.exists(), "something was written");
     }
 }

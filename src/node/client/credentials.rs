@@ -28,7 +28,7 @@ pub struct Credentials {
 #[derive(Debug, thiserror::Error)]
 pub enum CredentialsError {
     /// No file of such a client.
-    #[error("{} has no certificate of `{id}`; {}", .dir.display(), remedy(.there))]
+    #[error("{} has no certificate for `{id}`; {}", .dir.display(), remedy(.there))]
     UnknownClient {
         /// The client.
         id: String,
@@ -39,8 +39,8 @@ pub enum CredentialsError {
     },
     /// No directory.
     #[error(
-        "there is no {}; `tidegate certs --dir {}` makes it, `--certs` names another, `--plain` does \
-         without TLS",
+        "{} does not exist; create it with `tidegate certs --dir {}`, choose another \
+         directory with `--certs`, or disable TLS with `--plain`",
         .0.display(), .1.display()
     )]
     NoFiles(PathBuf, PathBuf),
@@ -48,7 +48,7 @@ pub enum CredentialsError {
     #[error(transparent)]
     File(#[from] MaterialError),
     /// TLS cannot be set up, for example because of the name.
-    #[error("TLS cannot be set up: {0}; choose another `--server-name`")]
+    #[error("cannot set up TLS: {0}; choose another `--server-name`")]
     Setup(String),
 }
 
@@ -106,7 +106,7 @@ fn clients_in(dir: &Path) -> Vec<String> {
 
 fn remedy(there: &[String]) -> String {
     match there {
-        [] => "`tidegate certs` makes some; `--certs` names another directory".to_owned(),
-        there => format!("there are: {}", there.join(", ")),
+        [] => "create one with `tidegate certs`, or choose another directory with `--certs`".to_owned(),
+        there => format!("available: {}", there.join(", ")),
     }
 }

@@ -40,13 +40,14 @@ impl Disconnect {
         let to = &options.connect;
         match self {
             Disconnect::Connect(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
-                format!("nobody listens on {to}; is the node running, is it this port?")
+                format!("connection to {to} refused; check that the node is running and the port \
+                     is correct")
             }
             Disconnect::Connect(error) => format!("cannot connect to {to}: {error}"),
             Disconnect::NoConnection => {
-                format!("no connection to {to} within {} s", CONNECT_TIMEOUT.as_secs())
+                format!("connection to {to} timed out after {} s", CONNECT_TIMEOUT.as_secs())
             }
-            Disconnect::NoAnswer => format!("no answer within {} s", ANSWER_TIMEOUT.as_secs()),
+            Disconnect::NoAnswer => format!("no reply within {} s", ANSWER_TIMEOUT.as_secs()),
             Disconnect::Tls(error) | Disconnect::Broken(error) => {
                 if error.kind() == io::ErrorKind::UnexpectedEof {
                     return describe_unanswered(options, "closed");
@@ -55,77 +56,80 @@ impl Disconnect {
                 match inner {
                     Some(error) => describe_tls(error, options),
                     None if came_to_nothing => describe_unanswered(options, &error.to_string()),
-                    None => format!("the connection broke: {error}"),
+                    None => format!("connection error: {error}"),
                 }
             }
             Disconnect::Closed if came_to_nothing => describe_unanswered(options, "closed"),
-            Disconnect::Closed => "the server ended the connection".to_owned(),
+            Disconnect::Closed => "the server closed the connection".to_owned(),
         }
     }
 }
 
 fn describe_unanswered(options: &ClientOptions, how: &str) -> String {
     let guess = match options.tls {
-        Some(_) => "not authorized, over a limit, or no backend: the node's log says why",
-        None => "over a limit, no backend, or TLS is wanted there (leave out `--plain`)",
+        Some(_) => "the client may be unauthorized or over a limit, or no backend is available; see \
+             the node's log",
+        None => "the client may be over a limit, no backend is available, or the server requires \
+             TLS (omit `--plain`)",
     };
-    format!("turned away without an answer ({how}): {guess}")
+    format!("rejected without a reply ({how}): {guess}")
 }
 
 fn describe_tls(error: &Error, options: &ClientOptions) -> String {
     match error {
         Error::AlertReceived(alert) => describe_alert(*alert, options),
         Error::InvalidCertificate(error) => describe_certificate(error, options),
-        Error::InvalidMessage(_) => "the server does not speak TLS there; try `--plain`".to_owned(),
+        Error::InvalidMessage(_) => "the server does not use TLS on this port; try `--plain`".to_owned(),
         error => format!("TLS failed: {error}"),
     }
 }
 
 fn describe_alert(alert: AlertDescription, options: &ClientOptions) -> String {
     use AlertDescription as Alert;
-    let ours = |why: &str| format!("the server refused our certificate: {why}");
+    let ours = |why: &str| format!("the server rejected the client certificate: {why}");
     match alert {
         Alert::CertificateRevoked => ours("revoked"),
-        Alert::CertificateExpired => ours("expired, or not good yet"),
-        Alert::UnknownCA => ours("it comes from an authority that the server does not trust"),
+        Alert::CertificateExpired => ours("expired or not yet valid"),
+        Alert::UnknownCA => ours("issued by a CA that the server does not trust"),
         // What is signed by a namesake of the right authority.
-        Alert::BadCertificate | Alert::DecryptError => ours("its authority has not signed it"),
-        Alert::UnsupportedCertificate => ours("it is not one for clients"),
-        Alert::CertificateUnknown => ours("for a reason that it does not say"),
+        Alert::BadCertificate | Alert::DecryptError => ours("invalid signature"),
+        Alert::UnsupportedCertificate => ours("not valid for client authentication"),
+        Alert::CertificateUnknown => ours("no reason given"),
         Alert::CertificateRequired => {
-            "the server wants a certificate of ours and got none; name one by `--id`".to_owned()
+            "the server requires a client certificate; select one with `--id`".to_owned()
         }
         Alert::UnrecognisedName => format!(
-            "the server has nothing under the name `{}`; choose another by `--server-name`",
+            "the server does not recognize the name `{}`; choose another with `--server-name`",
             server_name(options)
         ),
         Alert::HandshakeFailure
             if options.tls.as_ref().is_some_and(|tls| tls.certificate.is_none()) =>
         {
-            "the server broke the handshake off; it may want a certificate: name one by `--id`"
+            "the server aborted the handshake and may require a client certificate; select \
+             one with `--id`"
                 .to_owned()
         }
-        alert => format!("the server broke TLS off: {}", Error::AlertReceived(alert)),
+        alert => format!("the server aborted the TLS session: {}", Error::AlertReceived(alert)),
     }
 }
 
 fn describe_certificate(error: &CertificateError, options: &ClientOptions) -> String {
     use CertificateError as Bad;
     let name = server_name(options);
-    let theirs = |why: &str| format!("we refused the server's certificate: {why}");
+    let theirs = |why: &str| format!("cannot verify the server certificate: {why}");
     match error {
         Bad::UnknownIssuer | Bad::BadSignature => {
             let file = match options.tls.as_ref().map(|tls| &tls.trust) {
                 Some(Trust::Roots(roots)) => roots.file.display().to_string(),
-                _ => "our authorities".to_owned(),
+                _ => "a trusted CA".to_owned(),
             };
-            theirs(&format!("{file} has not signed it; name its authority by `--ca`"))
+            theirs(&format!("not signed by {file}; specify its CA with `--ca`"))
         }
         Bad::NotValidForName | Bad::NotValidForNameContext { .. } => {
-            theirs(&format!("it is not for `{name}`; choose one of its names by `--server-name`"))
+            theirs(&format!("not valid for `{name}`; select one of its names with `--server-name`"))
         }
         Bad::Expired | Bad::ExpiredContext { .. } => theirs("expired"),
-        Bad::NotValidYet | Bad::NotValidYetContext { .. } => theirs("not good yet"),
+        Bad::NotValidYet | Bad::NotValidYetContext { .. } => theirs("not yet valid"),
         error => theirs(&error.to_string()),
     }
 }

@@ -36,7 +36,7 @@ impl Summary {
     }
 
     pub(super) fn replied(&mut self, upstream: Option<&str>, took: Duration) {
-        let upstream = upstream.unwrap_or("(one that does not say its name)");
+        let upstream = upstream.unwrap_or("(unnamed backend)");
         *self.upstreams.entry(upstream.to_owned()).or_default() += 1;
         self.latencies.push(took);
     }
@@ -78,7 +78,7 @@ impl fmt::Display for Summary {
         for (upstream, count) in &self.upstreams {
             writeln!(f, "    {count} from {upstream}")?;
         }
-        writeln!(f, "  refusals    {refusals}")?;
+        writeln!(f, "  rejected    {refusals}")?;
         for (why, count) in &self.refusals {
             writeln!(f, "    {count} × {why}")?;
         }

@@ -66,7 +66,7 @@ fn credentials(dir: &Path, id: Option<&str>) -> Credentials {
 async fn lines_are_answered_and_counted_by_upstream() {
     let (connect, _signal) = serve(Backend::quiet("b1", Mode::Lines)).await;
     let (printed, summary) = run_all(&options(connect.clone(), 3)).await;
-    assert_eq!(printed[0], format!("client.a  connected to {connect}, in the clear"));
+    assert_eq!(printed[0], format!("client.a  connected to {connect}, plaintext"));
     assert!(printed[1].starts_with("client.a  #1  "), "{printed:?}");
     assert!(
         printed[3].ends_with("ms  Reply from upstream b1: hello 3 from client.a"),
@@ -101,7 +101,7 @@ async fn a_connection_that_ends_is_reported_and_made_anew() {
     });
     let options = ClientOptions { interval: 60_000..=60_000, ..options(connect, 2) };
     let (printed, summary) = run_all(&options).await;
-    let ended = "client.a  the server ended the connection; connecting again in 500 ms";
+    let ended = "client.a  the server closed the connection; reconnecting in 500 ms";
     assert!(printed.iter().any(|line| line == ended), "{printed:?}");
     assert_eq!((summary.sent, summary.replies(), summary.reconnects), (2, 2, 1));
     assert!(summary.refusals().is_empty(), "it had answered");
@@ -111,7 +111,8 @@ async fn a_connection_that_ends_is_reported_and_made_anew() {
 async fn a_closed_port_counts_as_a_try() {
     let free = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
     let (printed, summary) = run_all(&options(free.into(), 1)).await;
-    let want = format!("client.a  nobody listens on {free}; is the node running, is it this port?");
+    let want = format!("client.a  connection to {free} refused; check that the node is running and the port \
+         is correct");
     assert_eq!(printed, [want]);
     assert_eq!((summary.sent, summary.replies(), summary.refusals().len()), (0, 0, 1));
 }
@@ -158,17 +159,17 @@ async fn refusals_of_tls_are_explained() {
     let named = |name: &str| Some(name.to_owned());
     let good = credentials(certs, Some("client.a"));
     for (credentials, expected) in [
-        (credentials(certs, None), "got none; name one by `--id`"),
-        (credentials(certs, Some("expired")), "our certificate: expired"),
-        (credentials(certs, Some("server")), "it is not one for clients"),
-        (credentials(&wrong, Some("client.a")), "has not signed it; name its authority by `--ca`"),
+        (credentials(certs, None), "requires a client certificate; select one with `--id`"),
+        (credentials(certs, Some("expired")), "client certificate: expired"),
+        (credentials(certs, Some("server")), "not valid for client authentication"),
+        (credentials(&wrong, Some("client.a")), "ca.crt; specify its CA with `--ca`"),
         (
             Credentials { ca, ..credentials(&wrong, Some("client.a")) },
-            "it comes from an authority that the server does not trust",
+            "issued by a CA that the server does not trust",
         ),
         (
             Credentials { server_name: named("example.org"), ..good.clone() },
-            "it is not for `example.org`; choose one of its names",
+            "not valid for `example.org`; select one of its names",
         ),
     ] {
         let (printed, summary) = run_with(credentials).await;
@@ -178,10 +179,10 @@ async fn refusals_of_tls_are_explained() {
     let (plain, _signal) = serve(Backend::quiet("b1", Mode::Echo { greet: true })).await;
     let tls = Some(good.clone().read().unwrap());
     let (printed, _) = run_all(&ClientOptions { tls, ..options(plain, 1) }).await;
-    assert!(printed[0].contains("does not speak TLS there; try `--plain`"), "{printed:?}");
+    assert!(printed[0].contains("does not use TLS on this port; try `--plain`"), "{printed:?}");
     let (printed, _) = run_all(&options(connect.clone(), 1)).await;
     // What comes first is the alert, which is no line.
-    assert!(printed.last().unwrap().contains("(leave out `--plain`)"), "{printed:?}");
+    assert!(printed.last().unwrap().contains("(omit `--plain`)"), "{printed:?}");
 }
 
 #[test]
@@ -189,11 +190,11 @@ fn missing_files_are_reported_with_those_that_are_there() {
     let dir = tempfile::tempdir().unwrap();
     let certs = dir.path().join("certs");
     let none = credentials(&certs, Some("client.a")).read().unwrap_err().to_string();
-    assert!(none.contains("`tidegate certs --dir ") && none.contains("ca.crt;"), "{none}");
+    assert!(none.contains("`tidegate certs --dir ") && none.contains("ca.crt does not exist;"), "{none}");
     make_certs(&certs);
     let nobody = credentials(&certs, Some("client.z")).read().unwrap_err().to_string();
-    assert!(nobody.contains("no certificate of `client.z`"), "{nobody}");
-    assert!(nobody.ends_with("there are: client.a, client.b, expired, revoked"), "{nobody}");
+    assert!(nobody.contains("no certificate for `client.z`"), "{nobody}");
+    assert!(nobody.ends_with("available: client.a, client.b, expired, revoked"), "{nobody}");
     let named = Credentials { server_name: Some("a b".to_owned()), ..credentials(&certs, None) };
     let tls = Some(named.read().unwrap());
     let options = ClientOptions { tls, ..options("127.0.0.1:1".parse().unwrap(), 1) };

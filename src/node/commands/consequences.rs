@@ -40,7 +40,7 @@ impl Node {
             false if keep_last => Err(CommandError::LastUsable(last_of)),
             false => {
                 let pools = list(last_of.into_iter());
-                Ok(format!("; no other can be used, so the clients of {pools} are refused"))
+                Ok(format!("; no other backend is available, so clients of {pools} will be rejected"))
             }
         }
     }
@@ -69,11 +69,11 @@ fn forgotten(alone: bool, state_dir: bool, fault: Option<&str>) -> Option<String
         _ if !alone => return None,
         (true, None) => return None,
         (true, Some(fault)) => {
-            format!("it has no peers, and cannot write to its `cluster.state_dir`: {fault}")
+            format!("it has no peers and cannot write to its `cluster.state_dir`: {fault}")
         }
         (false, _) => "it has neither peers nor a `cluster.state_dir`".to_owned(),
     };
-    Some(format!("; a restart of this node forgets that: {why}"))
+    Some(format!("; this override will be lost if the node restarts: {why}"))
 }
 
 #[cfg(test)]

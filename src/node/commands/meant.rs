@@ -92,7 +92,7 @@ impl<'a> Meant<'a> {
             all(self.file).filter(|pool| self.has_rule(&pool.rule.name.0)).collect();
         if let (Some(name), true) = (self.rule, of_rules.is_empty()) {
             let known = list(self.file.rules.iter().map(|rule| rule.name.to_string()));
-            let problem = format!("no rule `{name}` here; there are: {known}");
+            let problem = format!("unknown rule `{name}`; available: {known}");
             return Err(CommandError::NotFound(problem));
         }
         let is_meant = |pool: &&NamedPool<'_>| self.has_route(pool.route_name(), pool.group);
@@ -113,21 +113,21 @@ impl<'a> Meant<'a> {
         rules.dedup();
         if rules.len() > 1 {
             let rules = list(rules.into_iter());
-            let problem = format!("name the rule with `--rule`; there are: {rules}");
+            let problem = format!("select a rule with `--rule`; available: {rules}");
             return Err(CommandError::Invalid(problem));
         }
         match &pools[..] {
             [pool] if self.route.is_none() && serves_by_routes_alone(pool.rule) => {
                 let of_rule = all(self.file).filter(|other| other.rule.name == pool.rule.name);
                 Err(CommandError::Invalid(format!(
-                    "{} has no backends but those of its routes: name one with `--route`: {}",
+                    "{} has backends only in its routes; select one with `--route`: {}",
                     pool.rule.name,
                     routes(of_rule)
                 )))
             }
             [pool] => Ok(*pool),
             groups => Err(CommandError::Invalid(format!(
-                "the route has several groups: name one with `--route`: {}",
+                "the route has several groups; select one with `--route`: {}",
                 routes(groups.iter().copied())
             ))),
         }
@@ -160,11 +160,11 @@ impl<'a> Meant<'a> {
         let mut known = rules.flat_map(|rule| &rule.http).flat_map(|http| &http.routes);
         let what = match known.any(|route| route.name == name) {
             true => format!("the route `{name}` has no backends"),
-            false => format!("no route `{name}` here"),
+            false => format!("unknown route `{name}`"),
         };
         CommandError::NotFound(match &*routes(of_rules.iter().copied()) {
-            "" => format!("{what}, and no other with backends"),
-            known => format!("{what}; there are: {known}"),
+            "" => format!("{what}; no route has backends"),
+            known => format!("{what}; available: {known}"),
         })
     }
 }
@@ -271,12 +271,12 @@ rules:
     fn what_cannot_be_meant_is_refused_with_what_there_is() {
         let file = config::parse(FILE, "lb.yaml", Path::new("")).unwrap().plan;
         for (rule, route, expected) in [
-            (Some("wbe"), None, "no rule `wbe` here; there are: web, site, web/x"),
-            (Some("wbe/a"), None, "no rule `wbe` here; there are: web, site, web/x"),
-            (Some("web"), Some("d"), "no route `d` here; there are: a (web), b#1 (web), b#2 (web)"),
-            (Some("web"), Some("b#3"), "no route `b#3` here; there are: a (web), b#1 (web), b#2"),
-            (Some("web"), Some("c"), "the route `c` has no backends; there are: a (web), b#1"),
-            (Some("web/x"), Some("a"), "no route `a` here, and no other with backends"),
+            (Some("wbe"), None, "unknown rule `wbe`; available: web, site, web/x"),
+            (Some("wbe/a"), None, "unknown rule `wbe`; available: web, site, web/x"),
+            (Some("web"), Some("d"), "unknown route `d`; available: a (web), b#1 (web), b#2 (web)"),
+            (Some("web"), Some("b#3"), "unknown route `b#3`; available: a (web), b#1 (web), b#2"),
+            (Some("web"), Some("c"), "the route `c` has no backends; available: a (web), b#1"),
+            (Some("web/x"), Some("a"), "unknown route `a`; no route has backends"),
         ] {
             let selector = selector(rule, route);
             let refused = Meant::by(&selector, &file).pools().err().unwrap();
@@ -297,14 +297,14 @@ rules:
         assert_eq!(place(None, Some("b#2")).unwrap(), "--rule web --route b#2");
         assert_eq!(place(Some("site"), Some("")).unwrap(), "--rule site");
         for (rule, route, expected) in [
-            (None, None, "name the rule with `--rule`; there are: web, site, web/x"),
-            (None, Some("a"), "name the rule with `--rule`; there are: web, site"),
+            (None, None, "select a rule with `--rule`; available: web, site, web/x"),
+            (None, Some("a"), "select a rule with `--rule`; available: web, site"),
             (
                 Some("web"),
                 Some("b"),
-                "several groups: name one with `--route`: b#1 (web), b#2 (web)",
+                "several groups; select one with `--route`: b#1 (web), b#2 (web)",
             ),
-            (Some("site"), None, "but those of its routes: name one with `--route`: a (site)"),
+            (Some("site"), None, "only in its routes; select one with `--route`: a (site)"),
         ] {
             let refused = place(rule, route).unwrap_err();
             assert!(refused.ends_with(expected), "{refused}");

@@ -12,25 +12,25 @@ pub(super) fn gossip(facts: &Facts) -> Found {
     let Some(gossip) = &status.gossip else { return Ok(Vec::new()) };
     // One that is not let in is alone for that reason.
     let alone = gossip.alone.as_ref().filter(|_| gossip.fault.is_none());
-    let alone_effect = "it shares no limits, bans and health with them";
+    let alone_effect = "the node does not share limits, bans or health status with its peers";
     let said = [
-        (gossip.fault.as_ref(), "the cluster does not let the node in", alone_effect),
-        (alone, "the node hears nothing of its peers", alone_effect),
+        (gossip.fault.as_ref(), "the node cannot join the cluster", alone_effect),
+        (alone, "the node receives no messages from its peers", alone_effect),
         (
             gossip.cloned.as_ref(),
-            "another process has its id",
-            "peers take the two for one that comes and goes",
+            "another process uses the same node ID",
+            "peers see the two processes as one node that keeps restarting",
         ),
         (
             gossip.keys_fault.as_ref(),
-            "its file of keys is not used",
-            "the old keys hold until a restart",
+            "the key file was rejected",
+            "the previous keys stay in use until the node restarts",
         ),
     ];
     let finding = |(why, what, effect): (Option<&String>, &str, &str)| {
         Some(Finding {
             measured: format!("{what}: {}", why?),
-            needed: "a node that its peers hear".to_owned(),
+            needed: "working gossip with all peers".to_owned(),
             why: effect.to_owned(),
             command: "tidegate status".to_owned(),
             ..Finding::default()
@@ -54,14 +54,14 @@ pub(super) fn members(facts: &Facts) -> Found {
     let alone = node.status.gossip.as_ref().is_some_and(|gossip| gossip.alone.is_some());
     let strangers = absent.iter().filter(|link| !link.failed);
     for link in strangers.filter(|link| alone || hears(link) || link.fault.is_none()) {
-        let who = format!("{}, which `cluster.peers` names, is no member", link.address);
+        let who = format!("{} is listed in `cluster.peers` but is not a member", link.address);
         found.push(absence(&who, &link.address, Some(link), node));
     }
     for member in members.iter().filter(|member| member.duplicate_name && !member.own) {
         found.push(Finding {
-            measured: format!("{} is called {} like another node", member.address, member.name),
-            needed: "a `cluster.node_name` of its own".to_owned(),
-            why: "logs, votes and metrics of the two cannot be told apart".to_owned(),
+            measured: format!("{} uses the name {}, which another node also uses", member.address, member.name),
+            needed: "a unique `cluster.node_name`".to_owned(),
+            why: "the logs, votes and metrics of the two nodes are indistinguishable".to_owned(),
             command: "tidegate members".to_owned(),
             ..Finding::default()
         });
@@ -76,7 +76,7 @@ pub(super) fn config_drift(facts: &Facts) -> Found {
         return Ok(Vec::new());
     }
     Ok(vec![Finding {
-        measured: format!("this node's configuration differs from {}", humanize::list(&peers)),
+        measured: format!("the configuration differs between this node and {}", humanize::list(&peers)),
         needed: "the same rules on every node".to_owned(),
         why: "rules are not replicated, so responses depend on which node a client reaches. Run this \
               command on each node, compare the output, and copy the rules"
@@ -97,39 +97,42 @@ fn absence(who: &str, address: &str, link: Option<&AbsentLink>, node: &Running) 
     let own = node.status.gossip.as_ref().map_or("", |gossip| &gossip.address);
     let (own, peer) = (split(own), split(address));
     let there = |command: &str| format!("ssh {} {command}", shell(peer.0));
-    let firewall = "it runs, and is most often behind a firewall. This lets datagrams in";
+    let firewall = "the peer is running, so a firewall is the likely cause. This command allows the UDP \
+         traffic";
     let status = there("systemctl status tidegate");
     let share = match link {
         Some(AbsentLink { failed: false, .. }) => {
-            "this node shares no limits, bans and health with it"
+            "this node does not share limits, bans or health status with it"
         }
-        _ => "the others carry its share; it is shown for three days",
+        _ => "the other nodes take over its share, and it stays listed for three days",
     };
     let (measured, needed, why, command) = match link {
         None => {
-            let why = "If it runs, `tidegate doctor` there says which way between the two is cut";
+            let why = "If it is running, run `tidegate doctor` there to find out which direction is \
+                 blocked";
             (String::new(), "", format!("{share}. {why}"), status)
         }
         Some(AbsentLink { rejected: Some(rejected), .. }) if link.is_some_and(hears) => (
             format!(": {rejected}"),
             "the same keys and label on all nodes",
-            "it runs, and each of the two drops what the other sends".to_owned(),
+            "the peer is running, but each node drops the other's messages".to_owned(),
             there("tidegate status"),
         ),
         Some(AbsentLink { hangs: true, .. }) => (
-            ": its machine takes streams (TCP), and its node does nothing with them".to_owned(),
+            ": its host accepts TCP connections, but the node does not respond".to_owned(),
             "",
-            format!("its process hangs: {share}"),
+            format!("its process is hung: {share}"),
             there("systemctl restart tidegate"),
         ),
         Some(link) if hears(link) => {
             let stream = match &link.fault {
-                None => "streams (TCP) to it open".to_owned(),
-                Some(fault) => format!("no stream (TCP) to it opens ({fault})"),
+                None => "TCP connections to it succeed".to_owned(),
+                Some(fault) => format!("TCP connections to it fail ({fault})"),
             };
             (
                 format!(
-                    ": its datagrams (UDP) come here, {stream}, and it hears no datagram of this node"
+                    ": its UDP datagrams arrive here and {stream}, but it receives no \
+                     datagrams from this node"
                 ),
                 "UDP to the peer",
                 firewall.to_owned(),
@@ -138,38 +141,39 @@ fn absence(who: &str, address: &str, link: Option<&AbsentLink>, node: &Running) 
         }
         // Nobody answers what it cannot open.
         Some(AbsentLink { fault: None, failed: false, .. }) => (
-            ": streams (TCP) to it open, and no datagram (UDP) of it comes here".to_owned(),
-            "the same keys and label on both, and UDP from the peer",
+            ": TCP connections to it succeed, but no UDP datagrams arrive from it".to_owned(),
+            "the same keys and label on both nodes, and UDP from the peer",
             format!(
-                "it runs. If its `cluster.keys_file` or `cluster.label` is another, its log says so; else a \
-                 firewall holds datagrams up, and this lets them in: {}",
+                "the peer is running. Its log shows whether `cluster.keys_file` or \
+                 `cluster.label` differs. If both match, allow UDP through the firewall with: \
+                 {}",
                 open("udp", peer.0, own.1)
             ),
             there("journalctl -u tidegate -n 50"),
         ),
         Some(AbsentLink { fault: None, .. }) => (
-            ": streams (TCP) to it open, and no datagram (UDP) of it comes here".to_owned(),
+            ": TCP connections to it succeed, but no UDP datagrams arrive from it".to_owned(),
             "UDP from the peer",
             firewall.to_owned(),
             open("udp", peer.0, own.1),
         ),
         Some(AbsentLink { refused: true, .. }) => (
-            ": its machine answers, and no node listens there".to_owned(),
+            ": its host is reachable, but no node is listening".to_owned(),
             "",
-            format!("it has ended, or never ran: {share}"),
+            format!("the node has stopped or was never started: {share}"),
             status,
         ),
         Some(AbsentLink { fault: Some(fault), .. }) => (
             format!(
-                ": no datagram (UDP) of it comes here, and no stream (TCP) to it opens ({fault})"
+                ": no UDP datagrams arrive from it, and TCP connections to it fail ({fault})"
             ),
             "",
-            format!("its machine is off, or cut off from this one: {share}"),
+            format!("its host is down or unreachable from this one: {share}"),
             status,
         ),
     };
     let needed =
-        if needed.is_empty() { "alive, or left in order (`tidegate leave`)" } else { needed };
+        if needed.is_empty() { "a node that is alive or has left gracefully (`tidegate leave`)" } else { needed };
     Finding {
         measured: format!("{who}{measured}"),
         needed: needed.to_owned(),
@@ -209,8 +213,9 @@ pub(super) fn peers(facts: &Facts) -> Found {
             found.push(Finding {
                 measured: format!("{measured} ({} at {})", link.node, link.address),
                 needed: needed.to_owned(),
-                why: "most often a firewall: what goes one way alone makes nodes suspect each other, and what \
-                      datagrams miss is never made up for. This lets it in"
+                why: "a firewall is the likely cause. One-way traffic makes nodes suspect each \
+                     other, and without TCP they cannot recover lost datagrams. This command \
+                     allows the traffic"
                     .to_owned(),
                 command,
                 ..Finding::default()
@@ -219,23 +224,23 @@ pub(super) fn peers(facts: &Facts) -> Found {
         // What was tried just now; a node of an older version has only what it remembers.
         let cut = |came: Option<bool>, since| came.map_or(known && silent(since), |came| !came);
         if cut(link.reached_back, link.heard_s) {
-            let what = "no datagram of the peer comes here".to_owned();
+            let what = "no UDP datagrams arrive from the peer".to_owned();
             add(what, "UDP from the peer", open("udp", peer.0, own.1));
         }
         if (link.asked || link.reached.is_some()) && cut(link.reached, link.hears_s) {
-            let what = "no datagram of this node comes to the peer".to_owned();
+            let what = "no UDP datagrams from this node reach the peer".to_owned();
             add(what, "UDP to the peer", there(open("udp", own.0, peer.1)));
         }
         if let Some(fault) = &link.fault {
             add(
-                format!("no stream to the peer: {fault}"),
+                format!("no TCP connection to the peer: {fault}"),
                 "TCP to the peer",
                 there(open("tcp", own.0, peer.1)),
             );
         }
         if let Some(fault) = &link.fault_back {
             add(
-                format!("no stream from the peer: {fault}"),
+                format!("no TCP connection from the peer: {fault}"),
                 "TCP from the peer",
                 open("tcp", peer.0, own.1),
             );
@@ -250,7 +255,7 @@ pub(super) fn peers(facts: &Facts) -> Found {
 
 fn links(node: &Running) -> Result<&[PeerLink], String> {
     let links = node.peers.as_ref().map(|links| &*links.peers);
-    links.ok_or_else(|| "the node does not tell: it may run an older version".to_owned())
+    links.ok_or_else(|| "the node does not report peer connectivity and may run an older version".to_owned())
 }
 
 pub(super) fn peer_clocks(facts: &Facts) -> Found {
@@ -269,10 +274,10 @@ pub(super) fn peer_clocks(facts: &Facts) -> Found {
             _ => "timedatectl set-ntp true".to_owned(),
         };
         Some(Finding {
-            measured: format!("that of {} is {} ms {side} this one", link.node, ahead.unsigned_abs()),
+            measured: format!("the clock of {} is {} ms {side} this node's", link.node, ahead.unsigned_abs()),
             needed: format!("{MOST_APART_MS} ms or less"),
-            why: "of two orders that contradict each other the later one holds, and the logs of the nodes do \
-                  not fit together"
+            why: "conflicting overrides are resolved by timestamp, and logs from different \
+                 nodes will not line up"
                 .to_owned(),
             command,
             ..Finding::default()

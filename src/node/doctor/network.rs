@@ -22,16 +22,16 @@ fn sysctl(name: &str, value: impl std::fmt::Display) -> String {
 }
 
 pub(super) fn backlog(facts: &Facts) -> Found {
-    let most = facts.machine.somaxconn.ok_or("/proc does not tell it")?;
+    let most = facts.machine.somaxconn.ok_or("not available in /proc")?;
     let wanted = facts.configured().map_or(BACKLOG, |file| file.backlog);
     if most >= wanted {
         return Ok(Vec::new());
     }
     Ok(vec![Finding {
         measured: format!("somaxconn is {most}"),
-        needed: format!("{wanted}, as `tcp.backlog` asks for"),
-        why: "in a burst, clients beyond it wait for a second and more. Listeners take it when they open: \
-              restart the node then"
+        needed: format!("at least {wanted} (`tcp.backlog`)"),
+        why: "connections that overflow the accept queue are delayed by a second or more. \
+             Restart the node after changing the setting"
             .to_owned(),
         command: sysctl("net.core.somaxconn", wanted),
         ..Finding::default()
@@ -39,13 +39,13 @@ pub(super) fn backlog(facts: &Facts) -> Found {
 }
 
 pub(super) fn syn_cookies(facts: &Facts) -> Found {
-    if facts.machine.syn_cookies.ok_or("/proc does not tell it")? > 0 {
+    if facts.machine.syn_cookies.ok_or("not available in /proc")? > 0 {
         return Ok(Vec::new());
     }
     Ok(vec![Finding {
         measured: "off".to_owned(),
         needed: "on".to_owned(),
-        why: "a flood of first packets from forged addresses keeps all clients out".to_owned(),
+        why: "without SYN cookies, a SYN flood can block all clients".to_owned(),
         command: sysctl("net.ipv4.tcp_syncookies", 1),
         ..Finding::default()
     }])
@@ -53,15 +53,15 @@ pub(super) fn syn_cookies(facts: &Facts) -> Found {
 
 /// Ports of connections to backends: how many there are, and how many are taken.
 pub(super) fn ports(facts: &Facts) -> Found {
-    let (first, last) = facts.machine.local_ports.ok_or("/proc does not tell the range")?;
+    let (first, last) = facts.machine.local_ports.ok_or("not available in /proc")?;
     let ports = (last + 1).saturating_sub(first);
     let widen = || widen(facts);
     let mut found: Vec<Finding> = unreserved(facts, first, last).into_iter().collect();
     if ports < LEAST_PORTS {
         found.push(Finding {
-            measured: format!("{ports} for connections to one backend ({first} to {last})"),
+            measured: format!("only {ports} ephemeral ports per backend ({first} to {last})"),
             needed: format!("{LEAST_PORTS} or more"),
-            why: "when they are used up, clients are refused by `no_local_port`".to_owned(),
+            why: "when the ports run out, clients are rejected with `no_local_port`".to_owned(),
             command: widen(),
             ..Finding::default()
         });
@@ -87,12 +87,12 @@ pub(super) fn ports(facts: &Facts) -> Found {
         };
         found.push(Finding {
             measured: format!(
-                "{} of {ports} taken towards {backend}, {} by connections that have ended (TIME_WAIT)",
+                "{} of {ports} ephemeral ports in use toward {backend}, {} of them in TIME_WAIT",
                 taken.all, taken.closing
             ),
-            needed: "less than 80 %".to_owned(),
-            why: "when they are used up, clients are refused by `no_local_port`; another address or port of \
-                  the backend helps as well"
+            needed: "less than 80%".to_owned(),
+            why: "when the ports run out, clients are rejected with `no_local_port`. Adding \
+                 another address or port for the backend also helps"
                 .to_owned(),
             command,
             ..Finding::default()
@@ -123,11 +123,11 @@ fn unreserved(facts: &Facts, first: u64, last: u64) -> Option<Finding> {
     let all: Vec<String> = known.into_iter().chain(open.iter().cloned()).collect();
     Some(Finding {
         measured: format!(
-            "{} of listeners may be given to outgoing connections, which have {first} to {last}",
+            "listener ports {} are in the ephemeral range ({first} to {last})",
             open.join(", ")
         ),
-        needed: "ports outside of that range, or reserved ones".to_owned(),
-        why: "while a connection has the port, the node cannot listen there, and does not start"
+        needed: "ports that are reserved or outside that range".to_owned(),
+        why: "the node cannot start while an outgoing connection uses one of these ports"
             .to_owned(),
         command: sysctl("net.ipv4.ip_local_reserved_ports", shell(&all.join(","))),
         ..Finding::default()
@@ -163,9 +163,10 @@ pub(super) fn connection_tracking(facts: &Facts) -> Found {
         return Ok(Vec::new());
     }
     Ok(vec![Finding {
-        measured: format!("{used} of {most} entries"),
-        needed: "less than 80 %".to_owned(),
-        why: "when its table is full the kernel drops packets: connects time out, and backends seem down"
+        measured: format!("{used} of {most} conntrack entries in use"),
+        needed: "less than 80%".to_owned(),
+        why: "when the table is full, the kernel drops packets, so connections time out and \
+             backends appear to be down"
             .to_owned(),
         command: sysctl("net.netfilter.nf_conntrack_max", (most * 2).max(262_144)),
         ..Finding::default()
@@ -181,7 +182,8 @@ pub(super) fn mtu(facts: &Facts) -> Found {
     let finding = |(name, mtu): &(String, u64)| Finding {
         measured: format!("{mtu} bytes on {name}"),
         needed: format!("{needed} or more"),
-        why: "gossip goes in pieces there, and a firewall that drops pieces cuts the node off"
+        why: "gossip datagrams are fragmented on this interface, and a firewall that drops \
+             fragments isolates the node"
             .to_owned(),
         command: format!("ip link set dev {} mtu 1500", shell(name)),
         ..Finding::default()
@@ -194,19 +196,19 @@ pub(super) fn gossip_buffer(facts: &Facts) -> Found {
         return Ok(Vec::new());
     }
     let wanted = RECEIVE_BUFFER as u64;
-    let most = facts.machine.receive_buffer.ok_or("/proc does not tell it")?;
+    let most = facts.machine.receive_buffer.ok_or("not available in /proc")?;
     if most >= wanted {
         return Ok(Vec::new());
     }
     let port = facts.configured().and_then(|file| file.gossip_port);
     let lost =
         port.and_then(|port| facts.machine.lost_datagrams.get(&port)).filter(|lost| **lost > 0);
-    let lost = lost.map(|lost| format!(", and {lost} datagrams were lost")).unwrap_or_default();
+    let lost = lost.map(|lost| format!(", and {lost} datagrams were dropped")).unwrap_or_default();
     Ok(vec![Finding {
-        measured: format!("{most} bytes{lost}"),
-        needed: format!("{wanted}"),
-        why: "bursts of gossip are lost, and limits over the cluster are less exact. The node asks for it at \
-              its start: restart it then"
+        measured: format!("rmem_max is {most} bytes{lost}"),
+        needed: format!("{wanted} or more"),
+        why: "gossip bursts are dropped, which makes cluster-wide limits less accurate. \
+             Restart the node after changing the setting"
             .to_owned(),
         command: sysctl("net.core.rmem_max", wanted),
         ..Finding::default()

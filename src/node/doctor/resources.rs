@@ -19,7 +19,7 @@ const MOST_THROTTLED_PERCENT: u64 = 5;
 
 pub(super) fn open_files(facts: &Facts) -> Found {
     let process = &facts.process;
-    let most = process.most_files.ok_or("/proc does not tell the limit")?;
+    let most = process.most_files.ok_or("not available in /proc")?;
     let open = process.open_files.unwrap_or(0);
     let crowded = process.node.is_some() && open > most / 5 * 4;
     if most >= LEAST_FILES && !crowded {
@@ -31,13 +31,13 @@ pub(super) fn open_files(facts: &Facts) -> Found {
         Some(id) => format!("prlimit --pid {id} --nofile={wanted}:{wanted}"),
         None => format!("ulimit -n {wanted}"),
     };
-    let used = process.node.map(|_| format!(", {open} are open")).unwrap_or_default();
+    let used = process.node.map(|_| format!(", with {open} in use")).unwrap_or_default();
     Ok(vec![Finding {
-        measured: format!("at most {most}{used}"),
+        measured: format!("the file descriptor limit is {most}{used}"),
         needed: format!("{} or more", LEAST_FILES.max(open * 2)),
         why: format!(
-            "each connection takes two: no more than {} find a place, and others wait. The unit's \
-             `LimitNOFILE` makes it last",
+            "each connection uses two descriptors, so connections beyond {} must wait. To \
+             make the change permanent, set `LimitNOFILE` in the systemd unit",
             connections_for(most)
         ),
         command,
@@ -47,12 +47,13 @@ pub(super) fn open_files(facts: &Facts) -> Found {
 
 pub(super) fn memory(facts: &Facts) -> Found {
     let mut found = Vec::new();
-    let (free, all) = facts.machine.memory.ok_or("/proc does not tell the memory")?;
+    let (free, all) = facts.machine.memory.ok_or("not available in /proc")?;
     if free < all / 100 * LEAST_FREE_PERCENT {
         found.push(Finding {
             measured: format!("{} of {} free", humanize::bytes(free), humanize::bytes(all)),
-            needed: format!("{LEAST_FREE_PERCENT} % or more"),
-            why: "without memory the kernel drops what comes and ends processes; this shows who has it"
+            needed: format!("{LEAST_FREE_PERCENT}% or more"),
+            why: "when memory runs out, the kernel drops packets and kills processes. This \
+                 command lists the largest processes"
                 .to_owned(),
             command: "ps -eo rss,pid,comm --sort=-rss | head".to_owned(),
             ..Finding::default()
@@ -61,9 +62,9 @@ pub(super) fn memory(facts: &Facts) -> Found {
     if let Some((used, most)) = facts.process.memory.filter(|(used, most)| *used > most / 10 * 9) {
         let group = facts.process.cgroup.as_deref().unwrap_or_default();
         found.push(Finding {
-            measured: format!("{} of {} allowed", humanize::bytes(used), humanize::bytes(most)),
-            needed: "less than 90 %".to_owned(),
-            why: format!("at its limit the process is ended by the kernel (group {group})"),
+            measured: format!("{} used of a {} limit", humanize::bytes(used), humanize::bytes(most)),
+            needed: "less than 90%".to_owned(),
+            why: format!("the kernel kills the process when it reaches the limit (cgroup {group})"),
             command: regroup(group, Limit::Memory(most.saturating_mul(2))),
             ..Finding::default()
         });
@@ -72,14 +73,14 @@ pub(super) fn memory(facts: &Facts) -> Found {
 }
 
 pub(super) fn swap(facts: &Facts) -> Found {
-    let swapped = facts.process.swapped.ok_or("/proc does not tell it")?;
+    let swapped = facts.process.swapped.ok_or("not available in /proc")?;
     if swapped <= MOST_SWAPPED || facts.process.node.is_none() {
         return Ok(Vec::new());
     }
     Ok(vec![Finding {
-        measured: format!("{} of the node are swapped out", humanize::bytes(swapped)),
-        needed: "nothing".to_owned(),
-        why: "a node that waits for the disk answers its peers late, and is taken for dead"
+        measured: format!("{} of the node's memory is swapped out", humanize::bytes(swapped)),
+        needed: "no swapping".to_owned(),
+        why: "a node that waits for swap responds late, and its peers may mark it as failed"
             .to_owned(),
         // Also when there was no room for all of it: what is off already must not stay so.
         command: "swapoff -a; swapon -a".to_owned(),
@@ -94,11 +95,11 @@ pub(super) fn processor(facts: &Facts) -> Found {
     }
     let group = facts.process.cgroup.as_deref().unwrap_or_default();
     Ok(vec![Finding {
-        measured: format!("held back in {} % of the time", still * 100 / periods.max(1)),
-        needed: format!("{MOST_THROTTLED_PERCENT} % or less"),
+        measured: format!("CPU throttled in {}% of scheduling periods", still * 100 / periods.max(1)),
+        needed: format!("{MOST_THROTTLED_PERCENT}% or less"),
         why: format!(
-            "its quota of processor time is spent, and connections and gossip stand still until the next \
-             period (group {group})"
+            "when the CPU quota is exhausted, connections and gossip stall until the next \
+             period (cgroup {group})"
         ),
         command: regroup(group, Limit::Processor),
         ..Finding::default()
@@ -143,9 +144,9 @@ pub(super) fn disk(facts: &Facts) -> Found {
         }
         found.push(Finding {
             measured: format!("{} free under {path} ({})", humanize::bytes(free), disk.key),
-            needed: format!("{LEAST_FREE_PERCENT} % of {}", humanize::bytes(all)),
-            why: "on a full disk lines of the access log are lost, and so is what a node keeps over a \
-                  restart; this shows what fills it"
+            needed: format!("at least {LEAST_FREE_PERCENT}% of {}", humanize::bytes(all)),
+            why: "when the disk is full, access log lines are lost and the node cannot save \
+                 its state. This command lists the largest directories"
                 .to_owned(),
             command: format!("du -xh {} | sort -h | tail", shell(&path)),
             ..Finding::default()
@@ -155,9 +156,9 @@ pub(super) fn disk(facts: &Facts) -> Found {
         facts.node.as_ref().ok().and_then(|node| node.status.gossip.as_ref()?.state.as_ref());
     if let Some((state, error)) = state.and_then(|state| Some((state, state.error.as_ref()?))) {
         found.push(Finding {
-            measured: format!("the state in {} is not written: {error}", state.dir),
+            measured: format!("cannot write the cluster state in {}: {error}", state.dir),
             needed: "a directory that the node can write to".to_owned(),
-            why: "bans, drains and the node's place in the cluster are forgotten at a restart"
+            why: "bans, drains and the node's cluster identity will be lost on restart"
                 .to_owned(),
             command: state_remedy(error, &state.dir),
             ..Finding::default()
@@ -166,9 +167,10 @@ pub(super) fn disk(facts: &Facts) -> Found {
     let not_kept = facts.node.as_ref().ok().and_then(|node| node.status.config.not_kept.as_ref());
     if let Some(error) = not_kept {
         found.push(Finding {
-            measured: format!("the last good configuration is not kept: {error}"),
-            needed: "room, and the right to write, in the directory of `--last-good`".to_owned(),
-            why: "with a broken file the next start runs an older configuration, or none"
+            measured: format!("cannot save the last good configuration: {error}"),
+            needed: "free space and write permission in the `--last-good` directory".to_owned(),
+            why: "if the configuration is invalid at the next start, the node runs an older \
+                 one or fails to start"
                 .to_owned(),
             command: "df -h".to_owned(),
             ..Finding::default()
@@ -192,14 +194,14 @@ fn state_remedy(error: &str, dir: &str) -> String {
 }
 
 pub(super) fn clock(facts: &Facts) -> Found {
-    if facts.clock_synchronised.ok_or("the system does not tell")? {
+    if facts.clock_synchronised.ok_or("the kernel does not report the clock status")? {
         return Ok(Vec::new());
     }
     Ok(vec![Finding {
-        measured: "not synchronised".to_owned(),
-        needed: "a clock that follows others by NTP".to_owned(),
-        why: "certificates are judged by it, logs of several nodes are read by it, and a node whose clock is \
-              a day off is not let into its cluster"
+        measured: "not synchronized".to_owned(),
+        needed: "a clock synchronized by NTP".to_owned(),
+        why: "certificate validation and log correlation depend on the clock, and a node whose \
+             clock is off by a day cannot join its cluster"
             .to_owned(),
         command: "timedatectl set-ntp true".to_owned(),
         ..Finding::default()

@@ -5,13 +5,14 @@ use crate::base::text::first_fault;
 
 pub(super) fn configuration(facts: &Facts) -> Found {
     let mut found = Vec::new();
-    let needed = "a file without faults".to_owned();
+    let needed = "a valid configuration".to_owned();
     if let FileState::Faulty(file, faults) = &facts.file {
         let s = if *faults == 1 { "" } else { "s" };
         found.push(Finding {
-            measured: format!("{file} has {faults} fault{s}"),
+            measured: format!("{file} has {faults} error{s}"),
             needed,
-            why: "a node does not start with it, and one that runs keeps what it has".to_owned(),
+            why: "a node cannot start with this file, and a running node keeps its previous \
+                 configuration".to_owned(),
             command: format!("tidegate check {}", shell(file)),
             ..Finding::default()
         });
@@ -20,16 +21,16 @@ pub(super) fn configuration(facts: &Facts) -> Found {
     {
         let error = node.status.config.error.as_deref().unwrap_or_default();
         found.push(Finding {
-            measured: format!("refused: {}", first_fault(error, "the command lists them")),
+            measured: format!("rejected: {}", first_fault(error, "the command below lists them")),
             needed,
-            why: "the node runs on with the configuration that it had before".to_owned(),
+            why: "the node is still running its previous configuration".to_owned(),
             command: "tidegate reload".to_owned(),
             ..Finding::default()
         });
     }
     match &facts.file {
         FileState::Missing if found.is_empty() && facts.node.is_err() => {
-            Err("there is no file; name one behind `--config`".to_owned())
+            Err("no configuration file found; specify one with `--config`".to_owned())
         }
         _ => Ok(found),
     }
@@ -40,18 +41,19 @@ pub(super) fn ready(facts: &Facts) -> Found {
     let mut found = Vec::new();
     if !status.ready {
         found.push(Finding {
-            measured: format!("the node is not: {}", status.not_ready.join("; ")),
+            measured: format!("the node is not ready: {}", status.not_ready.join("; ")),
             needed: "a node that is ready".to_owned(),
-            why: "balancers in front send it nothing".to_owned(),
+            why: "load balancers that check readiness send it no traffic".to_owned(),
             command: "tidegate status".to_owned(),
             ..Finding::default()
         });
     }
     for unserved in &status.unserved {
         found.push(Finding {
-            measured: format!("no backend of {} can be used, {}", unserved.rule, unserved.why),
-            needed: "one or more".to_owned(),
-            why: "who comes there is refused; the last check of each says what is the matter"
+            measured: format!("{} has no available backend, {}", unserved.rule, unserved.why),
+            needed: "at least one available backend".to_owned(),
+            why: "its clients are rejected. This command shows each backend's last health \
+                 check result"
                 .to_owned(),
             command: "tidegate backends".to_owned(),
             ..Finding::default()
@@ -63,20 +65,21 @@ pub(super) fn ready(facts: &Facts) -> Found {
 pub(super) fn certificates(facts: &Facts) -> Found {
     let finding = |file: &str, trouble: &str, remedy: &str| Finding {
         measured: format!("{file} {trouble}"),
-        needed: "two weeks or more".to_owned(),
-        why: format!("clients are refused when it is over: {remedy}. This shows who has issued it"),
+        needed: "at least two weeks of validity".to_owned(),
+        why: format!("TLS handshakes fail after it expires: {remedy}. This command shows its issuer"),
         command: format!("openssl x509 -noout -issuer -subject -enddate -in {}", shell(file)),
         ..Finding::default()
     };
     if let Ok(node) = &facts.node {
         let dated = node.status.certificates.iter().filter_map(|one| {
             let trouble = one.trouble.as_ref()?;
-            Some(finding(&one.file, trouble, "write a new one over it"))
+            Some(finding(&one.file, trouble, "replace the file with a renewed one"))
         });
         let faults = node.status.certificates_fault.iter().map(|fault| Finding {
-            measured: first_fault(fault, "the command lists them"),
-            needed: "a certificate and its key".to_owned(),
-            why: "the node uses the old ones as long as it runs, and does not start again"
+            measured: first_fault(fault, "the command below lists them"),
+            needed: "a valid certificate and key".to_owned(),
+            why: "the node keeps using the previous files, but cannot restart with the current \
+                 ones"
                 .to_owned(),
             command: "tidegate status".to_owned(),
             ..Finding::default()
@@ -89,6 +92,6 @@ pub(super) fn certificates(facts: &Facts) -> Found {
             .iter()
             .map(|(path, trouble, remedy)| finding(&path.display().to_string(), trouble, remedy))
             .collect()),
-        None => Err("there is no good configuration".to_owned()),
+        None => Err("no valid configuration".to_owned()),
     }
 }

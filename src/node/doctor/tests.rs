@@ -107,7 +107,7 @@ fn a_healthy_node_passes_every_check() {
     let report = examine(&healthy());
     assert!(report.findings.is_empty() && report.skipped.is_empty(), "{report:?}");
     assert!(report.ok && report.node.as_deref() == Some("lb1"));
-    assert!(report.text().ends_with("nothing is wrong\n"));
+    assert!(report.text().ends_with("no problems found\n"));
 }
 
 /// A change that makes one thing wrong, which check finds it, and the command that mends it.
@@ -353,14 +353,14 @@ fn of_each_peer_that_is_gone_it_is_said_what_passes_and_what_lets_the_rest_in() 
     let hung = "ssh 10.0.0.3 systemctl restart tidegate";
     let (refused, silent) = (Some("Connection refused"), Some("no answer within 1.2s"));
     for (heard_s, fault, rejected, says, command) in [
-        (Some(1.0), None, None, "it hears no datagram of this node", there),
-        (Some(1.0), silent, None, "no stream (TCP) to it opens (no answer within 1.2s)", there),
+        (Some(1.0), None, None, "it receives no datagrams from this node", there),
+        (Some(1.0), silent, None, "TCP connections to it fail (no answer within 1.2s)", there),
         (Some(1.0), None, Some("sealed by another key"), "sealed by another key", keys),
-        (None, None, None, "no datagram (UDP) of it comes here", here),
-        (Some(60.0), None, None, "no datagram (UDP) of it comes here", here),
-        (None, None, None, "its node does nothing with them", hung),
-        (None, refused, None, "its machine answers, and no node listens there", dead),
-        (None, silent, None, "no stream (TCP) to it opens (no answer within 1.2s)", dead),
+        (None, None, None, "no UDP datagrams arrive from it", here),
+        (Some(60.0), None, None, "no UDP datagrams arrive from it", here),
+        (None, None, None, "the node does not respond", hung),
+        (None, refused, None, "its host is reachable, but no node is listening", dead),
+        (None, silent, None, "TCP connections to it fail (no answer within 1.2s)", dead),
     ] {
         for failed in [true, false] {
             let mut facts = healthy();
@@ -414,11 +414,11 @@ fn without_a_node_the_machine_and_the_file_are_judged() {
     let skipped: Vec<_> = report.skipped.iter().map(|one| one.check).collect();
     assert!(skipped.contains(&"ready") && skipped.contains(&"members"), "{skipped:?}");
     let text = report.text();
-    let skipped = "not looked at: ready, gossip, members, config drift, peers, peer clocks, for no node answers\n";
+    let skipped = "skipped: ready, gossip, members, config drift, peers, peer clocks (no node answers)\n";
     assert!(text.contains(skipped), "{text}");
     // A node that nobody could ask is not called well.
     (facts.process, file(&mut facts).expiring) = (healthy().process, Vec::new());
-    assert!(examine(&facts).text().ends_with("\nnothing is wrong as far as was looked\n"));
+    assert!(examine(&facts).text().ends_with("\nno problems found, but some checks were skipped\n"));
 }
 
 #[test]
@@ -439,7 +439,7 @@ fn a_peer_that_was_not_asked_is_said_and_nothing_is_concluded() {
     let link = link(&mut facts);
     (link.asked, link.hears_s, link.unasked) = (false, None, Some(why));
     let report = examine(&facts);
-    assert!(report.ok && report.text().contains("not looked at: peers, for lb2 runs an older"));
+    assert!(report.ok && report.text().contains("skipped: peers (lb2 runs an older"));
     // It has just come.
     facts = healthy();
     self::link(&mut facts).heard_s = None;

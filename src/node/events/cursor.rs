@@ -83,7 +83,7 @@ impl fmt::Display for Cursor {
 
 /// A text that is no cursor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`after` is not what `next` of an earlier answer said")]
+#[error("invalid `after` cursor; pass the `next` value from an earlier response")]
 pub(in crate::node) struct NoCursor;
 
 impl FromStr for Cursor {

@@ -49,7 +49,7 @@ fn whatever_is_asked_for_is_good_and_so_is_all_that_stands_in_its_comments() {
     let dir = tempfile::tempdir().unwrap();
     for options in all_kinds(dir.path()) {
         let said = init(&options).unwrap();
-        assert!(said.starts_with(&format!("{} is written\n", options.file.display())), "{said}");
+        assert!(said.starts_with(&format!("wrote {}\n", options.file.display())), "{said}");
         let joins = !options.join.is_empty();
         assert_eq!(said.contains("rules are not copied"), joins, "{said}");
         assert_eq!(said.contains("placeholder"), joins && options.backends.is_empty(), "{said}");
@@ -100,7 +100,7 @@ fn nothing_is_overwritten_without_force_and_then_the_old_one_stays_beside() {
     let socket = InitOptions { file: dir.path().join("socket"), ..directory };
     let _listener = std::os::unix::net::UnixListener::bind(&socket.file).unwrap();
     let refused = init(&socket).unwrap_err().to_string();
-    assert!(refused.ends_with("it is a socket, not a regular file; `-` prints it"), "{refused}");
+    assert!(refused.ends_with("it is a socket, not a regular file; use `-` to write to standard output"), "{refused}");
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 4, "something is left over");
 }
 
@@ -143,7 +143,7 @@ fn a_cluster_is_sealed_where_there_are_keys_and_the_nodes_user_can_read_all() {
     };
     let said = write(&first, &place).unwrap();
     assert!(
-        said.contains("the keys are copied to") && said.contains("systemctl restart"),
+        said.contains("copied the keys to") && said.contains("systemctl restart"),
         "{said}"
     );
     let mode = |name: &str| fs::metadata(dir.path().join(name)).unwrap().mode() & 0o777;
@@ -156,7 +156,7 @@ fn a_cluster_is_sealed_where_there_are_keys_and_the_nodes_user_can_read_all() {
 
     // Those that lie there are used without being named.
     let again = InitOptions { keys: None, force: true, ..first };
-    assert!(!write(&again, &place).unwrap().contains("keys are copied"));
+    assert!(!write(&again, &place).unwrap().contains("copied the keys"));
     assert!(config::load(&again.file).unwrap().plan.cluster.unwrap().keys.is_some());
 }
 

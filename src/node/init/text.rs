@@ -6,8 +6,8 @@ use std::path::Path;
 use super::InitOptions;
 
 const HEAD: &str = "\
-# `tidegate check` names every fault of this file, with its line and the remedy. A running node takes
-# a changed file by itself; `tidegate reload` waits for it and tells what changed.
+# Validate this file with `tidegate check`. A running node reloads it automatically when it changes.
+# Run `tidegate reload` to wait for the reload and see what changed.
 ";
 
 const RULES_NOT_COPIED: &str = "# Rules are not copied from the cluster. Replace this section with the rules of an existing node.\n";
@@ -17,27 +17,27 @@ const RULES_NOT_COPIED: &str = "# Rules are not copied from the cluster. Replace
 /// For a rule that has no backends yet.
 const ANSWER: &str = "    protocol: http
     routes:
-      # Answers by itself. Name your servers below, and take this route out.
+      # Placeholder response. Remove this route and list your backends below.
       - match: { path_prefix: / }
         respond: { status: 200, body: \"tidegate runs\\n\", content_type: text/plain }
     # backends: [\"10.0.1.1:8081\", \"10.0.1.2:8081\"]
 ";
 
-const OF_CONNECTIONS: &str = "    # health_check: { type: http, path: /healthz, interval: 3s }          # unless written: a connection can be made
-    # rate_limit: { connections_per_second: 300, burst: 300 }            # per client address, over the whole cluster
+const OF_CONNECTIONS: &str = "    # health_check: { type: http, path: /healthz, interval: 3s }          # default is a TCP connect check
+    # rate_limit: { connections_per_second: 300, burst: 300 }            # per client IP, across the cluster
     # connection_limit: { per_client: 100 }
-    # protocol: http                                                     # routes by host and path, HTTP/2, retries
+    # protocol: http                                                     # enables routing by host and path, HTTP/2 and retries
 ";
 
-const OF_REQUESTS: &str = "    # health_check: { type: http, path: /healthz, interval: 3s }          # unless written: a connection can be made
-    # rate_limit: { requests_per_second: 300, burst: 300 }               # per client address, over the whole cluster
+const OF_REQUESTS: &str = "    # health_check: { type: http, path: /healthz, interval: 3s }          # default is a TCP connect check
+    # rate_limit: { requests_per_second: 300, burst: 300 }               # per client IP, across the cluster
     # retries: { on: [connect, refused, 502, 503], attempts: 2 }
     # compression: {}
 ";
 
 const NO_CLUSTER: &str = "
-# With others as one cluster, which shares limits, health and bans: `tidegate init --cluster` writes the
-# file of the first node, `tidegate init --join ADDRESS` that of each other one.
+# To share rate limits, health status and bans between nodes, run `tidegate init --cluster` on the
+# first node and `tidegate init --join ADDRESS` on each of the others.
 ";
 
 /// The file that `options` ask for. `state_dir` and `keys` are named as given.
@@ -82,33 +82,33 @@ fn add_cluster(
     let bind = if options.join.iter().any(ipv6) { "[::]:9090" } else { "0.0.0.0:9090" };
     let _ = write!(
         text,
-        "\ncluster:\n  bind_addr: \"{bind}\"              # UDP and TCP, from the other nodes alone\n"
+        "\ncluster:\n  bind_addr: \"{bind}\"              # UDP and TCP; allow access only from other nodes\n"
     );
     let peers: Vec<String> = options.join.iter().map(|peer| quoted(&peer.to_string())).collect();
     let remark = match peers.is_empty() {
-        true => "   # the first has nobody to ask; name the others here once they are there",
-        false => "   # any members; more than one, so that it finds the cluster when one is gone",
+        true => "   # empty on the first node; add the other nodes once they exist",
+        false => "   # list several members, so that the node can join while one is down",
     };
     let _ = writeln!(text, "  peers: [{}]{remark}", peers.join(", "));
     if peers.is_empty() {
-        *text += "  # advertise_addr: \"10.0.0.1:9090\"      # unless written: that of the default route, or the only one that there is\n";
+        *text += "  # advertise_addr: \"10.0.0.1:9090\"      # defaults to the address of the default route, or the host's only address\n";
     }
     match &options.node_name {
         Some(name) => _ = writeln!(text, "  node_name: {}", quoted(name)),
         None => {
-            *text += "  # node_name: lb1                       # unless written: the host's name and the port\n"
+            *text += "  # node_name: lb1                       # defaults to the hostname and gossip port\n"
         }
     }
     match state_dir {
         Some(dir) => _ = writeln!(text, "  state_dir: {}", quoted(dir)),
         None => {
-            *text += "  # state_dir: ./state                   # keeps bans, drains and the node's place over a restart\n"
+            *text += "  # state_dir: ./state                   # persists bans, drains and the node identity across restarts\n"
         }
     }
     match keys {
         Some(keys) => _ = writeln!(text, "  keys_file: {}", quoted(&keys.to_string_lossy())),
         None => {
-            *text += "  # Gossip is plaintext. `tidegate keys generate` makes a file that seals it, the same for every node:\n  \
+            *text += "  # Gossip is unencrypted. To encrypt it, run `tidegate keys generate` and copy the file to every node.\n  \
                       # keys_file: cluster.keys\n";
         }
     }

@@ -110,7 +110,7 @@ fn a_node_that_does_not_answer_is_never_called_well() {
     state.overview.verdict = Verdict { text: "All is well".into(), ..Verdict::default() };
     state.take(Err("no node answers".into()));
     let lines = shown(&mut state, 80, 24);
-    assert!(lines[0].starts_with("!! lb1: what stands below is old: no node answers"), "{lines:?}");
+    assert!(lines[0].starts_with("!! lb1: showing stale data: no node answers"), "{lines:?}");
     state.take(Ok(Box::new(state.overview.clone())));
     assert!(shown(&mut state, 80, 24)[0].starts_with("All is well"));
 }

@@ -86,7 +86,7 @@ impl Progress {
             match read.filled().len() {
                 0 => return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into())),
                 length if length > self.unread => {
-                    let what = "more came back than was sent: it is no echo";
+                    let what = "received more data than was sent; the peer is not an echo server";
                     return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, what)));
                 }
                 length => self.unread -= length,
