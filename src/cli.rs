@@ -3,50 +3,56 @@
 
 mod all_nodes;
 mod backends;
-mod bench;
+pub mod bench;
+pub mod backend_server;
+pub mod certs;
+mod check;
+pub mod client;
+mod demo;
+mod help;
+mod user;
 mod configuration;
 mod connections;
 mod console;
-mod doctor;
+pub mod doctor;
 mod events;
-mod habits;
-mod init;
-mod keys;
+mod hints;
+pub mod init;
+pub mod keys;
 mod limits;
 mod names;
 mod overrides;
-mod overview;
-mod running;
-mod shipped;
+mod admin_api;
+mod packaging;
 mod show_config;
 mod top;
-mod trying;
+mod test_tools;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{ArgAction, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
-use tidegate::admin::commands::CommandKind;
-use tidegate::admin::tables;
-use tidegate::node;
+use crate::admin::commands::CommandKind;
+use crate::admin::tables;
+use crate::node;
 
 use all_nodes::NodeScopeArgs;
 use backends::BackendsArgs;
 use configuration::{CheckArgs, ConfigArgs, FileArgs, RunArgs};
 use connections::ConnectionsArgs;
 use console::Fault;
-use doctor::DoctorArgs;
+use doctor::command::DoctorArgs;
 use events::EventArgs;
-use init::InitArgs;
-use keys::KeysCommand;
+use init::command::InitArgs;
+use keys::command::KeysCommand;
 use limits::LimitsArgs;
 use overrides::{BackendCommand, BackendSelectorArgs, BanArgs, CutDrainArgs, UnbanArgs};
-use running::{AdminArgs, NodeArgs, ViewArgs, view};
-use shipped::{CompletionsArgs, ManPagesArgs};
+use admin_api::{AdminArgs, NodeArgs, ViewArgs, view};
+use packaging::{CompletionsArgs, ManPagesArgs};
 use show_config::ConfigCommand;
 use top::TopArgs;
-use trying::{BackendArgs, CertsArgs, ClientArgs};
+use test_tools::{BackendArgs, CertsArgs, ClientArgs};
 
 /// A TCP, TLS and HTTP load balancer with built-in clustering.
 #[derive(Debug, Parser)]
@@ -144,7 +150,7 @@ enum Command {
     Client(ClientArgs),
     /// Measure throughput and latency. Exits 1 if nothing succeeded
     #[command(subcommand)]
-    Bench(bench::BenchCommand),
+    Bench(bench::command::BenchCommand),
     /// Print a shell completion script
     Completions(CompletionsArgs),
     /// Write man pages for all commands to a directory (for packaging)
@@ -155,7 +161,7 @@ enum Command {
 impl Cli {
     /// Parses the words that were typed, the program's name first.
     fn read(words: &[OsString]) -> Result<Cli, clap::Error> {
-        let mut command = overview::grouped(Cli::command());
+        let mut command = help::grouped(Cli::command());
         let matches = command.try_get_matches_from_mut(words)?;
         Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))
     }
@@ -171,25 +177,25 @@ impl Cli {
 }
 
 /// Reads the command line and runs the command.
-pub(crate) fn main() -> ExitCode {
-    let words = habits::as_ours(std::env::args_os().collect());
+pub fn main() -> ExitCode {
+    let words = hints::as_ours(std::env::args_os().collect());
     let command = match Cli::read(&words) {
         Ok(cli) => cli.meant(),
-        Err(error) => match habits::hint(&error, &words) {
+        Err(error) => match hints::hint(&error, &words) {
             Some(hint) => return fail(&hint, 2),
             None => error.exit(),
         },
     };
     let done = match command {
         Command::Run(args) => return node::run(&args.at.path(), args.last_good.as_deref()),
-        Command::Check(args) => return node::check(&args.at.path(), args.user.as_deref()),
-        Command::Init(args) => init::init(&args),
-        Command::Doctor(args) => match doctor::doctor(&args) {
+        Command::Check(args) => return check::check(&args.at.path(), args.user.as_deref()),
+        Command::Init(args) => init::command::run(&args),
+        Command::Doctor(args) => match doctor::command::run(&args) {
             Ok(code) => return code,
             Err(fault) => Err(fault),
         },
         Command::Config(command) => show_config::run(&command),
-        Command::Demo => return node::demo(),
+        Command::Demo => return demo::demo(),
         Command::Members(args) => view(&args, "/api/v1/members", tables::members),
         Command::Backends(args) => backends::backends(&args),
         Command::Limits(args) => limits::limits(&args),
@@ -206,16 +212,16 @@ pub(crate) fn main() -> ExitCode {
         Command::Drain(args) => overrides::drain(&args),
         Command::Undrain(args) => overrides::undrain(&args),
         Command::Backend(command) => overrides::change_backend(&command),
-        Command::Health(args) => running::health(&args),
-        Command::Reload(args) => running::reload(&args),
-        Command::Leave(args) => running::leave(&args),
-        Command::Keys(command) => keys::change_keys(command),
-        Command::Certs(args) => trying::make_certs(args),
-        Command::BackendServer(args) => trying::backend(&args),
-        Command::Client(args) => trying::run_client(args),
-        Command::Bench(command) => bench::run(command),
-        Command::Completions(args) => shipped::completions(&args, Cli::command()),
-        Command::ManPages(args) => shipped::man_pages(&args, Cli::command()),
+        Command::Health(args) => admin_api::health(&args),
+        Command::Reload(args) => admin_api::reload(&args),
+        Command::Leave(args) => admin_api::leave(&args),
+        Command::Keys(command) => keys::command::run(command),
+        Command::Certs(args) => test_tools::make_certs(args),
+        Command::BackendServer(args) => test_tools::backend(&args),
+        Command::Client(args) => test_tools::run_client(args),
+        Command::Bench(command) => bench::command::run(command),
+        Command::Completions(args) => packaging::completions(&args, Cli::command()),
+        Command::ManPages(args) => packaging::man_pages(&args, Cli::command()),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,
@@ -237,7 +243,7 @@ mod tests {
     use super::*;
 
     fn words(line: &str) -> Vec<OsString> {
-        habits::as_ours(line.split_whitespace().map(OsString::from).collect())
+        hints::as_ours(line.split_whitespace().map(OsString::from).collect())
     }
 
     fn parse(line: &str) -> Result<Cli, clap::Error> {
@@ -295,7 +301,7 @@ mod tests {
 
     #[test]
     fn a_command_of_others_is_answered_by_ours() {
-        let hint = |line: &str| habits::hint(&parse(line).unwrap_err(), &words(line));
+        let hint = |line: &str| hints::hint(&parse(line).unwrap_err(), &words(line));
         for (line, ours) in [
             ("tidegate start", "`tidegate run FILE`"),
             ("tidegate start --config a.yaml", "`tidegate run FILE`"),

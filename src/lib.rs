@@ -5,6 +5,7 @@
 //! `docs/architecture.md` explains it):
 //!
 //! ```text
+//! 7  cli                        commands and tools
 //! 6  node                       boot, build, reload, drain
 //! 5  config      admin          the configuration as a plan   |  metrics, API and tables
 //! 4  proxy                      a connection from accept to its end
@@ -62,6 +63,10 @@ pub mod config;
 #[cfg(feature = "node")]
 #[doc(hidden)]
 pub mod node;
+
+#[cfg(feature = "node")]
+#[doc(hidden)]
+pub mod cli;
 
 /// So that its code is compiled.
 #[cfg(doctest)]

@@ -1,7 +1,5 @@
 //! The command line of tidegate.
 
-mod cli;
-
 use std::process::ExitCode;
 
 /// Short-lived allocations of many connections, spread over the worker threads.
@@ -9,5 +7,5 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    cli::main()
+    tidegate::cli::main()
 }

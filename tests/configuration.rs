@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 
 use tidegate::config::effective::{ShowOptions, show};
 use tidegate::config::{Loaded, load, parse};
-use tidegate::node::certs::{self, CertsOptions};
+use tidegate::cli::certs::{self, CertsOptions};
 
 use pages::{all_pages, blocks, examples};
 

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use serde::de::DeserializeOwned;
-use tidegate::admin::client::DEFAULT_URL;
-use tidegate::admin::tables::Width;
-use tidegate::admin::{Client, Target, TargetError, tables};
-use tidegate::base::file::{open_typed, read_text};
-use tidegate::base::parse_duration;
-use tidegate::net::tls::{Roots, Trust};
+use crate::admin::client::DEFAULT_URL;
+use crate::admin::tables::Width;
+use crate::admin::{Client, Target, TargetError, tables};
+use crate::base::file::{open_typed, read_text};
+use crate::base::parse_duration;
+use crate::net::tls::{Roots, Trust};
 
 use super::console::{Fault, block_on, failed, print, terminal_width};
 

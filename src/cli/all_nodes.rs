@@ -6,11 +6,11 @@ use clap::Args;
 use serde::Deserialize as _;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use tidegate::admin::api_types::{FromNodes, Members, NodeMissing};
-use tidegate::admin::tables::Width;
+use crate::admin::api_types::{FromNodes, Members, NodeMissing};
+use crate::admin::tables::Width;
 
 use super::console::{Fault, block_on, failed, print, terminal_width};
-use super::running::{Format, ViewArgs, client, view};
+use super::admin_api::{Format, ViewArgs, client, view};
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct NodeScopeArgs {

@@ -2,13 +2,13 @@
 
 use clap::Args;
 use serde_json::Value;
-use tidegate::admin::api_types::Backends;
-use tidegate::admin::limited_clients::is_limit_of;
-use tidegate::admin::tables;
+use crate::admin::api_types::Backends;
+use crate::admin::limited_clients::is_limit_of;
+use crate::admin::tables;
 
 use super::console::{Fault, block_on, failed, print, terminal_width};
 use super::names::Names;
-use super::running::{Format, ViewArgs, client, view};
+use super::admin_api::{Format, ViewArgs, client, view};
 
 const PATH: &str = "/api/v1/backends";
 

@@ -5,11 +5,11 @@ use std::io::{ErrorKind, Write};
 use std::path::{Path, absolute};
 use std::process::ExitCode;
 
-use super::run::print_failure;
 use super::user::take_rights;
 use crate::base::redact::redact_path;
 use crate::config::{self, Plan};
 use crate::net::may_write;
+use crate::node::print_failure;
 use crate::proxy::AccessLogOutput;
 
 /// Made by systemd for the unit of the package, before its node starts.
@@ -17,7 +17,7 @@ const UNIT_LOGS: &str = "/var/log/tidegate";
 
 /// Reads the file at `path` and prints the result on stdout; by the rights of `user`, if one is
 /// named. Exit codes: 0 when it is good, 1 when not.
-pub fn check(path: &Path, user: Option<&str>) -> ExitCode {
+pub(super) fn check(path: &Path, user: Option<&str>) -> ExitCode {
     if let Some(name) = user
         && let Err(why) = take_rights(name)
     {

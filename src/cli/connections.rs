@@ -3,14 +3,14 @@
 use std::io::{self, IsTerminal};
 
 use clap::{Args, Subcommand, ValueEnum};
-use tidegate::admin::api_types::{FromNodes, NodeAnswer};
-use tidegate::admin::connections::{ConnectionFilter, ConnectionQuery, Connections};
-use tidegate::admin::{Client, tables};
-use tidegate::proxy::ConnectionOrder;
+use crate::admin::api_types::{FromNodes, NodeAnswer};
+use crate::admin::connections::{ConnectionFilter, ConnectionQuery, Connections};
+use crate::admin::{Client, tables};
+use crate::proxy::ConnectionOrder;
 
 use super::console::{Fault, block_on, confirmed, failed, print};
 use super::names::Names;
-use super::running::{NodeArgs, ViewArgs, client, view_found};
+use super::admin_api::{NodeArgs, ViewArgs, client, view_found};
 
 #[derive(Args, Clone, Debug)]
 #[command(args_conflicts_with_subcommands = true)]

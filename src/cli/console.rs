@@ -4,8 +4,8 @@ use std::future::Future;
 use std::io::{self, Write};
 
 use terminal_size::terminal_size_of;
-use tidegate::admin::tables::Width;
-use tidegate::base::text::masked_lines;
+use crate::admin::tables::Width;
+use crate::base::text::masked_lines;
 
 /// Why a command failed.
 #[derive(Debug)]

@@ -9,12 +9,10 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use super::backend_server::{Backend, Mode};
-use super::instance::Node;
-use super::logging;
-use super::run::{StopSignals, control_runtime, print_failure};
 use crate::base::{DrainWatch, drain_signal};
 use crate::config::{self, LogFormat, LogPlan};
 use crate::net::raise_descriptor_limit;
+use crate::node::{Node, StopSignals, control_runtime, logging, print_failure};
 
 const NODES: usize = 3;
 const BACKENDS: usize = 3;
@@ -43,7 +41,7 @@ fn host(at: usize) -> Ipv4Addr {
 }
 
 /// Runs until Ctrl-C or SIGTERM. Exit codes: 0, or 1 when something could not be started.
-pub fn demo() -> ExitCode {
+pub(super) fn demo() -> ExitCode {
     let _log = logging::init(&LogPlan { level: "warn".into(), format: LogFormat::Text });
     // The demo shares its descriptors with its backends; what it gets is enough to try it.
     let _ = raise_descriptor_limit();

@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use clap::Args;
-use tidegate::admin::api_types::{Event, Events, NodeMissing};
-use tidegate::admin::node_api::STOPPED;
-use tidegate::admin::{Client, ClientError};
-use tidegate::base::text::masked;
-use tidegate::net::reader_gone;
+use crate::admin::api_types::{Event, Events, NodeMissing};
+use crate::admin::node_api::STOPPED;
+use crate::admin::{Client, ClientError};
+use crate::base::text::masked;
+use crate::net::reader_gone;
 use tokio::time::sleep;
 
 use super::console::{Fault, block_on, failed, print, remark};
-use super::running::{Format, JsonArgs, NodeArgs, client, duration};
+use super::admin_api::{Format, JsonArgs, NodeArgs, client, duration};
 
 /// How long a node may hold a request until there is an event.
 const WAIT: Duration = Duration::from_secs(20);

@@ -8,7 +8,7 @@ use clap::CommandFactory as _;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use ipnet::IpNet;
 
-use super::running::duration;
+use super::admin_api::duration;
 
 /// Words that are no command here, and what is.
 const COMMANDS: &[(&[&str], &str)] = &[

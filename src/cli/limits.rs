@@ -1,13 +1,13 @@
 //! `tidegate limits`: what limits admit and refuse, and whom.
 
 use clap::Args;
-use tidegate::admin::limited_clients::LimitedClients;
-use tidegate::admin::tables;
+use crate::admin::limited_clients::LimitedClients;
+use crate::admin::tables;
 
 use super::all_nodes::{self, NodeScopeArgs};
 use super::console::Fault;
 use super::names::{Names, check_client};
-use super::running::{view_found, with_query};
+use super::admin_api::{view_found, with_query};
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct LimitsArgs {

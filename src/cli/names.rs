@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use tidegate::admin::Client;
-use tidegate::admin::api_types::{Backends, FromNodes, NodeMissing, Rules};
-use tidegate::config::nearest;
+use crate::admin::Client;
+use crate::admin::api_types::{Backends, FromNodes, NodeMissing, Rules};
+use crate::config::nearest;
 
 use super::console::{Fault, failed, remark};
 

@@ -4,12 +4,12 @@ use std::io::{self, IsTerminal};
 
 use clap::{Args, Subcommand};
 use serde_json::json;
-use tidegate::admin::client::ClientError;
-use tidegate::admin::commands::CommandKind;
-use tidegate::base::text::masked_lines;
+use crate::admin::client::ClientError;
+use crate::admin::commands::CommandKind;
+use crate::base::text::masked_lines;
 
 use super::console::{Fault, block_on, confirmed, failed, print};
-use super::running::{NodeArgs, client};
+use super::admin_api::{NodeArgs, client};
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct BanArgs {

@@ -3,12 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand, ValueEnum};
-use tidegate::admin::shown_config::ShownConfig;
-use tidegate::config;
-use tidegate::config::effective::{ShowOptions, show};
+use crate::admin::shown_config::ShownConfig;
+use crate::config;
+use crate::config::effective::{ShowOptions, show};
 
 use super::console::{Fault, block_on, failed, print};
-use super::running::{JsonArgs, NodeArgs, client, with_query};
+use super::admin_api::{JsonArgs, NodeArgs, client, with_query};
 
 #[derive(Clone, Debug, Subcommand)]
 pub(super) enum ConfigCommand {

@@ -4,12 +4,12 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::Args;
-use tidegate::base::{Endpoint, drain_signal, parse_duration};
-use tidegate::net::reader_gone;
-use tidegate::net::tls::{CertificateFiles, Terminator};
-use tidegate::node::backend_server::{self, Backend, Mode};
-use tidegate::node::certs::{self, CertsOptions};
-use tidegate::node::client::{self, Credentials};
+use crate::base::{Endpoint, drain_signal, parse_duration};
+use crate::net::reader_gone;
+use crate::net::tls::{CertificateFiles, Terminator};
+use crate::cli::backend_server::{self, Backend, Mode};
+use crate::cli::certs::{self, CertsOptions};
+use crate::cli::client::{self, Credentials};
 
 use super::console::{Fault, block_on, failed, print, stop_signal};
 

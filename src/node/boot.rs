@@ -21,7 +21,7 @@ use super::overview::record_traffic;
 use super::peer_calls::answer_peers;
 use super::reload_status::ReloadStatus;
 use super::tickets::rotate_tickets;
-use super::turn::first_turn;
+use super::round_robin::first_turn;
 use crate::admin::{self, ServerPlan};
 use crate::balance::LoadTable;
 use crate::base::events::EventKind;

@@ -2,8 +2,8 @@
 //! each concerns, whether it fits the running configuration, and its effect in words.
 
 mod consequences;
-mod meant;
-mod undrained;
+mod scope;
+mod undrain;
 
 use std::collections::HashSet;
 use std::net::SocketAddr;
@@ -12,8 +12,8 @@ use std::time::Duration;
 use ipnet::IpNet;
 use tokio::time::timeout;
 
-use self::meant::{Meant, NamedPool, list};
-use self::undrained::undrained;
+use self::scope::{Meant, NamedPool, list};
+use self::undrain::undrained;
 use super::instance::Node;
 use super::overlay;
 use crate::admin::commands::{BackendSelector, Command, CommandError};

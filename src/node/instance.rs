@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 use super::build::{self, RuleDeps};
 use super::disk_writes::DiskWrites;
 use super::events::EventRing;
-use super::fault_times::FaultTimes;
+use super::problems::FaultTimes;
 use super::listeners::Listeners;
 use super::reload_status::ReloadStatus;
 use crate::admin::overview::Overview;

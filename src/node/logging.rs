@@ -14,13 +14,13 @@ use crate::config::{LogFormat, LogPlan};
 
 /// The installed log; changes the level later. Dropping it waits a moment until all lines are
 /// written.
-pub(super) struct Log {
+pub(crate) struct Log {
     level: Option<reload::Handle<EnvFilter, Registry>>,
     _writer: WorkerGuard,
 }
 
 /// Installs the process's subscriber; when there is one already, that one stays.
-pub(super) fn init(plan: &LogPlan) -> Log {
+pub(crate) fn init(plan: &LogPlan) -> Log {
     let (filter, handle) = reload::Layer::new(filter(&plan.level));
     let (stderr, writer) = tracing_appender::non_blocking(Escaping(io::stderr()));
     let lines = fmt::layer().with_writer(stderr);

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::time::{interval_at, sleep};
 
 use super::admin_view::AdminView;
-use super::fault_times::Cause;
+use super::problems::Cause;
 use super::instance::Node;
 use super::peer_calls::Question;
 use crate::admin::NodeApi;

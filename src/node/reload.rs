@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::changes::{Changes, waiting_for_restart};
-use super::fault_times::ALL_FAULTS;
+use super::problems::ALL_FAULTS;
 use super::instance::Node;
 use super::run::log_warnings;
 use crate::base::events::EventKind;

@@ -121,7 +121,7 @@ fn log_descriptor_limit() {
 
 /// The runtime for checks, names, admin and reload: apart from the workers, so that neither can
 /// hold up the other.
-pub(super) fn control_runtime() -> std::io::Result<tokio::runtime::Runtime> {
+pub(crate) fn control_runtime() -> std::io::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .thread_name("control")
@@ -130,7 +130,7 @@ pub(super) fn control_runtime() -> std::io::Result<tokio::runtime::Runtime> {
 }
 
 /// Prints on stderr why nothing starts.
-pub(super) fn print_failure(why: &dyn std::fmt::Display) -> ExitCode {
+pub(crate) fn print_failure(why: &dyn std::fmt::Display) -> ExitCode {
     // Fails only when stderr is closed; the exit code still reports the failure.
     let _ = writeln!(std::io::stderr(), "tidegate: {why}");
     ExitCode::FAILURE
@@ -178,7 +178,7 @@ impl ReloadSignals {
 }
 
 /// The signals that end a node.
-pub(super) struct StopSignals {
+pub(crate) struct StopSignals {
     terminate: Signal,
     interrupt: Signal,
     /// By which others are told to drain.
@@ -186,7 +186,7 @@ pub(super) struct StopSignals {
 }
 
 impl StopSignals {
-    pub(super) fn new() -> std::io::Result<Self> {
+    pub(crate) fn new() -> std::io::Result<Self> {
         Ok(StopSignals {
             terminate: signal(SignalKind::terminate())?,
             interrupt: signal(SignalKind::interrupt())?,
@@ -194,7 +194,7 @@ impl StopSignals {
         })
     }
 
-    pub(super) async fn received(&mut self) -> &'static str {
+    pub(crate) async fn received(&mut self) -> &'static str {
         tokio::select! {
             _ = self.terminate.recv() => "SIGTERM",
             _ = self.interrupt.recv() => "SIGINT",

@@ -2,14 +2,14 @@
 //! files import each other in a circle, the clock is read in one file, and `unsafe` stays in one
 //! module. And the reasons that the code gives: the manual explains each.
 
-mod circles;
+mod cycles;
 mod reasons;
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use circles::Names;
+use cycles::Names;
 
 /// Top-level modules by layer; a module imports only from layers below its own.
 const LAYERS: &[(&str, u8)] = &[
@@ -27,6 +27,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("config", 5),
     ("admin", 5),
     ("node", 6),
+    ("cli", 7),
 ];
 
 /// Modules of different layers that still must not import each other.
@@ -57,7 +58,7 @@ fn imports_only_point_down() {
 
 #[test]
 fn no_files_import_each_other_in_a_circle() {
-    let circles = circles::circles(&sources());
+    let circles = cycles::circles(&sources());
     let lines: Vec<String> = circles.iter().map(|circle| circle.join(", ")).collect();
     assert!(lines.is_empty(), "each in a circle:\n{}", lines.join("\n"));
 }
@@ -140,8 +141,8 @@ fn every_module_has_a_layer() {
     for entry in fs::read_dir(src()).unwrap() {
         let entry = entry.unwrap();
         let name = entry.file_name().into_string().unwrap();
-        let file = ["lib.rs", "main.rs", "cli.rs", "cli"].contains(&name.as_str());
-        assert!(file || known.contains(&name.as_str()), "src/{name} has no layer");
+        let is_crate_root = ["lib.rs", "main.rs"].contains(&name.as_str());
+        assert!(is_crate_root || known.contains(&name.trim_end_matches(".rs")), "src/{name} has no layer");
     }
 }
 

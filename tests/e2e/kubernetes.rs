@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tempfile::TempDir;
-use tidegate::node::keys;
+use tidegate::cli::keys;
 
 use crate::compose::image;
 use crate::harness::node::{SOON, get};

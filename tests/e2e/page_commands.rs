@@ -16,7 +16,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use tempfile::TempDir;
-use tidegate::node::keys;
+use tidegate::cli::keys;
 
 use crate::harness::backend::Backend;
 use crate::harness::host::Host;

@@ -1,7 +1,7 @@
 //! Events of the whole cluster, read at any of its nodes; and views of all nodes at one.
 
 use tidegate::admin::api_types::{Backends, Event, Events, FromNodes, Status};
-use tidegate::node::certs::{self, CertsOptions};
+use tidegate::cli::certs::{self, CertsOptions};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;

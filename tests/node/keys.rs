@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use tidegate::admin::api_types::{Limits, Members, Status};
 use tidegate::cluster::transport::keyring::KeyId;
-use tidegate::node::keys;
+use tidegate::cli::keys;
 
 use crate::support::backend::Backend;
 use crate::world::{World, backends_of, host, served, until, web_rule};

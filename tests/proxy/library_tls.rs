@@ -12,7 +12,7 @@ use tidegate::net::tls::{
     Certificate, CertificateFiles, ClientsPlan, Roots, ServedPlan, TerminatePlan, Terminator,
     TicketKeys, TlsVersion,
 };
-use tidegate::node::certs::{CertsOptions, make};
+use tidegate::cli::certs::{CertsOptions, make};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsConnector;

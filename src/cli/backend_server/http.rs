@@ -16,7 +16,7 @@ use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 
-use super::request_shown::{as_json, as_text, wants_json};
+use super::request_dump::{as_json, as_text, wants_json};
 use super::{Stream, greeting};
 
 /// Longest `/delay/TIME`.

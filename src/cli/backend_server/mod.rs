@@ -4,7 +4,7 @@
 
 mod http;
 mod lines;
-mod request_shown;
+mod request_dump;
 #[cfg(test)]
 mod tests;
 

@@ -5,7 +5,7 @@ use std::sync::mpsc::{Receiver, channel};
 use super::*;
 use crate::base::drain::{DrainSignal, drain_signal};
 use crate::net::tls::{OriginatePlan, Originator, Trust};
-use crate::node::certs::{self, CertsOptions};
+use crate::cli::certs::{self, CertsOptions};
 
 const DEADLINE: Duration = Duration::from_secs(20);
 

@@ -9,21 +9,21 @@ use std::thread::available_parallelism;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use tidegate::base::Endpoint;
-use tidegate::config::{Url, parse_size};
-use tidegate::net::raise_descriptor_limit;
-use tidegate::net::tls::{Certificate, CertificateFiles, OriginatePlan, Roots, Terminator, Trust};
-use tidegate::node::backend_server;
-use tidegate::node::bench::listen::{Listening, Role};
-use tidegate::node::bench::plan::{MOST_CONNECTIONS, MOST_SIZE};
-use tidegate::node::bench::{self, BenchPlan, BenchTls, Report, Request, Work};
+use crate::base::Endpoint;
+use crate::config::{Url, parse_size};
+use crate::net::raise_descriptor_limit;
+use crate::net::tls::{Certificate, CertificateFiles, OriginatePlan, Roots, Terminator, Trust};
+use crate::cli::backend_server;
+use crate::cli::bench::listen::{Listening, Role};
+use crate::cli::bench::plan::{MOST_CONNECTIONS, MOST_SIZE};
+use crate::cli::bench::{self, BenchPlan, BenchTls, Report, Request, Work};
 
-use super::console::{Fault, block_on, failed, is_dumb, print, stop_signal};
-use super::running::{Format, JsonArgs, duration};
+use crate::cli::console::{Fault, block_on, failed, is_dumb, print, stop_signal};
+use crate::cli::admin_api::{Format, JsonArgs, duration};
 
 /// The benchmark to run.
 #[derive(Clone, Debug, Subcommand)]
-pub(super) enum BenchCommand {
+pub(in crate::cli) enum BenchCommand {
     /// Measure HTTP request rate and latency
     Http(HttpArgs),
     /// Measure round-trip time to an echo server. Use `backend-server --echo` or `bench sink
@@ -39,7 +39,7 @@ pub(super) enum BenchCommand {
 }
 
 #[derive(Args, Clone, Debug)]
-pub(super) struct HttpArgs {
+pub(in crate::cli) struct HttpArgs {
     /// Request this URL, for example http://127.0.0.1:8080/
     #[arg(value_parser = url)]
     url: Url,
@@ -74,7 +74,7 @@ pub(super) struct HttpArgs {
 }
 
 #[derive(Args, Clone, Debug)]
-pub(super) struct EchoArgs {
+pub(in crate::cli) struct EchoArgs {
     /// Connect to this echo server, or to a rule that proxies to it
     #[arg(value_name = "HOST:PORT")]
     to: Endpoint,
@@ -93,7 +93,7 @@ pub(super) struct EchoArgs {
 }
 
 #[derive(Args, Clone, Debug)]
-pub(super) struct ConnectArgs {
+pub(in crate::cli) struct ConnectArgs {
     /// Connect to this address
     #[arg(value_name = "HOST:PORT")]
     to: Endpoint,
@@ -109,7 +109,7 @@ pub(super) struct ConnectArgs {
 }
 
 #[derive(Args, Clone, Debug)]
-pub(super) struct BulkArgs {
+pub(in crate::cli) struct BulkArgs {
     /// Connect to this address
     #[arg(value_name = "HOST:PORT", required_unless_present = "listen")]
     to: Option<Endpoint>,
@@ -128,7 +128,7 @@ pub(super) struct BulkArgs {
 }
 
 #[derive(Args, Clone, Debug)]
-pub(super) struct SinkArgs {
+pub(in crate::cli) struct SinkArgs {
     #[command(flatten)]
     bulk: BulkArgs,
     /// Echo received data back, as a server for `bench echo`
@@ -137,10 +137,10 @@ pub(super) struct SinkArgs {
 }
 
 #[derive(Args, Clone, Debug)]
-pub(super) struct ListenArgs {
+pub(in crate::cli) struct ListenArgs {
     /// Listen on this address instead of connecting, and print a report when the last connection
     /// closes
-    #[arg(long, value_name = "ADDRESS", value_parser = super::trying::listen_address,
+    #[arg(long, value_name = "ADDRESS", value_parser = crate::cli::test_tools::listen_address,
         conflicts_with_all = ["to", "rate", "connections", "duration", "warmup", "timeout", "tls", "ca",
             "insecure", "server_name", "resume"])]
     listen: Option<SocketAddr>,
@@ -150,7 +150,7 @@ pub(super) struct ListenArgs {
 }
 
 #[derive(Args, Clone, Debug)]
-pub(super) struct LoadArgs {
+pub(in crate::cli) struct LoadArgs {
     /// Set the number of concurrent connections [default: 50, or 1 for source and sink]
     #[arg(short, long, value_name = "NUMBER", value_parser = connections)]
     connections: Option<usize>,
@@ -174,7 +174,7 @@ pub(super) struct LoadArgs {
 }
 
 #[derive(Args, Clone, Debug)]
-pub(super) struct RateArgs {
+pub(in crate::cli) struct RateArgs {
     /// Start this many operations per second in total, and measure latency from each scheduled
     /// start [default: as fast as the server responds]
     #[arg(short, long, value_name = "NUMBER", value_parser = rate)]
@@ -182,7 +182,7 @@ pub(super) struct RateArgs {
 }
 
 #[derive(Args, Clone, Debug)]
-pub(super) struct TlsArgs {
+pub(in crate::cli) struct TlsArgs {
     /// Connect with TLS
     #[arg(long)]
     tls: bool,
@@ -191,7 +191,7 @@ pub(super) struct TlsArgs {
 }
 
 #[derive(Args, Clone, Debug)]
-pub(super) struct TrustArgs {
+pub(in crate::cli) struct TrustArgs {
     /// Verify the server certificate against this CA file [default: the system trust store]
     #[arg(long, value_name = "FILE", conflicts_with = "insecure")]
     ca: Option<PathBuf>,
@@ -254,7 +254,7 @@ fn rate(text: &str) -> Result<f64, String> {
     rate.ok_or_else(|| "expected a number from 0.001 to 100000000".to_owned())
 }
 
-pub(super) fn run(command: BenchCommand) -> Result<(), Fault> {
+pub(in crate::cli) fn run(command: BenchCommand) -> Result<(), Fault> {
     match command {
         BenchCommand::Http(args) => http(args),
         BenchCommand::Echo(EchoArgs { to, size, no_keepalive, load, rate, tls }) => {

@@ -1,7 +1,7 @@
 //! The unit that is repeated and timed: a request and its answer, a connection, or a piece of bulk.
 
 mod bulk;
-mod carried;
+mod counted;
 mod echo;
 mod http1;
 mod http2;

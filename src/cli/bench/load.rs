@@ -14,7 +14,7 @@ use super::exchange::Exchange;
 use super::failure::{Failure, FailureKind};
 use super::pace::Pace;
 use super::schedule::Schedule;
-use super::tally::{Tally, Window};
+use super::stats::{Tally, Window};
 use super::timeout::Timeout;
 use crate::base::time;
 use crate::net::PreciseTimer;

@@ -9,6 +9,7 @@
 //! Threads share nothing, so that this program is not what is measured. The other end of echo and bulk
 //! is [`listen`].
 
+pub(super) mod command;
 mod connector;
 mod exchange;
 mod failure;
@@ -21,7 +22,7 @@ mod report;
 mod request;
 mod schedule;
 mod table;
-mod tally;
+mod stats;
 mod timeout;
 
 use std::io;
@@ -43,7 +44,7 @@ use self::connector::Connector;
 use self::exchange::{Download, Echo, Exchange, Http1, Http2, Open, Upload};
 use self::load::{Load, Phase};
 use self::report::Measured;
-use self::tally::Tally;
+use self::stats::Tally;
 use crate::admin::process::Process;
 use crate::base::{Endpoint, time};
 

@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use super::plan::BenchPlan;
-use super::tally::Tally;
+use super::stats::Tally;
 use crate::admin::humanize;
 
 /// Characters of the bar.

@@ -7,7 +7,7 @@ use hdrhistogram::Histogram;
 use serde::Serialize;
 
 use super::plan::BenchPlan;
-use super::tally::Tally;
+use super::stats::Tally;
 
 /// What came of a run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
@@ -188,9 +188,9 @@ impl Measured<'_> {
 mod tests {
     use super::*;
     use crate::base::time;
-    use crate::node::bench::exchange::Done;
-    use crate::node::bench::plan::Work;
-    use crate::node::bench::tally::Window;
+    use crate::cli::bench::exchange::Done;
+    use crate::cli::bench::plan::Work;
+    use crate::cli::bench::stats::Window;
 
     #[test]
     fn percentiles_are_those_of_the_values() {

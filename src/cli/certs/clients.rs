@@ -101,8 +101,8 @@ fn issuer(dir: &Path) -> Result<Issuer<'static, KeyPair>, AddError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::certs::file_name::stem;
-    use crate::node::certs::tests::handshake;
+    use crate::cli::certs::file_name::stem;
+    use crate::cli::certs::tests::handshake;
 
     fn options(dir: &Path) -> CertsOptions {
         CertsOptions {

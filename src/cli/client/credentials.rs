@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::net::tls::{Certificate, CertificateFiles, MaterialError, OriginatePlan, Roots, Trust};
-use crate::node::certs::file_name;
+use crate::cli::certs::file_name;
 
 /// The files to read.
 #[derive(Clone, Debug)]

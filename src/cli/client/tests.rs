@@ -9,8 +9,8 @@ use tokio::net::TcpListener;
 use super::*;
 use crate::base::drain::{DrainSignal, drain_signal};
 use crate::net::tls::CertificateFiles;
-use crate::node::backend_server::{Backend, Mode, terminator};
-use crate::node::certs;
+use crate::cli::backend_server::{Backend, Mode, terminator};
+use crate::cli::certs;
 
 const DEADLINE: Duration = Duration::from_secs(20);
 

@@ -4,17 +4,17 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
-use tidegate::admin::{Client, ClientError};
-use tidegate::node::doctor::{self, Facts, Running};
+use crate::admin::{Client, ClientError};
+use crate::cli::doctor::{self, Facts, Running};
 
-use super::console::{Fault, block_on, failed, print};
-use super::running::{Format, JsonArgs, NodeArgs, client};
+use crate::cli::console::{Fault, block_on, failed, print};
+use crate::cli::admin_api::{Format, JsonArgs, NodeArgs, client};
 
 /// Where a configuration is looked for when none is named.
 const USUAL: [&str; 2] = ["lb.yaml", "/etc/tidegate/lb.yaml"];
 
 #[derive(Args, Clone, Debug)]
-pub(super) struct DoctorArgs {
+pub(in crate::cli) struct DoctorArgs {
     /// Check this configuration file [default: lb.yaml, or /etc/tidegate/lb.yaml]
     #[arg(short, long, visible_short_alias = 'f', value_name = "FILE")]
     config: Option<PathBuf>,
@@ -27,7 +27,7 @@ pub(super) struct DoctorArgs {
     _json: JsonArgs,
 }
 
-pub(super) fn doctor(args: &DoctorArgs) -> Result<ExitCode, Fault> {
+pub(in crate::cli) fn run(args: &DoctorArgs) -> Result<ExitCode, Fault> {
     let usual = || USUAL.iter().map(Path::new).find(|path| path.exists()).map(Path::to_owned);
     let file = args.config.clone().or_else(usual);
     let client = client(&args.node)?;

@@ -8,7 +8,7 @@ use crate::base::time;
 use crate::config::{self, Plan};
 use crate::net::disk_space;
 use crate::net::tls::Expiring;
-use crate::node::check::unwritable;
+use crate::cli::check::unwritable;
 use crate::proxy::AccessLogOutput;
 use crate::proxy::http_plan::HttpPlan;
 

@@ -7,8 +7,9 @@
 //! ```
 
 mod cluster;
+pub(super) mod command;
 mod configured;
-pub mod machine;
+pub mod host;
 mod network;
 mod resources;
 mod running;
@@ -22,7 +23,7 @@ use crate::admin::api_types::{Backends, Members, PeerLinks, Status};
 use crate::base::text::{masked_lines, steers};
 use crate::net::clock_is_synchronised;
 pub use configured::{Configured, Disk, FileState};
-use machine::{Machine, Process, Root};
+use host::{Machine, Process, Root};
 
 /// All that is judged.
 #[derive(Clone, Debug)]

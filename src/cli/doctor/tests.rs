@@ -1,7 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use super::machine::Connections;
+use super::host::Connections;
 use super::*;
 use crate::admin::api_types::{
     AbsentLink, Backend, CertificateStatus, GossipStatus, Member, PeerLink, PeerLinks, StateStatus,

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use clap::Args;
 use futures_util::future::join_all;
-use tidegate::base::{Endpoint, EndpointError};
-use tidegate::config::STANDARD_INPUT;
-use tidegate::net::Resolver;
-use tidegate::node::init::{self, InitOptions};
+use crate::base::{Endpoint, EndpointError};
+use crate::config::STANDARD_INPUT;
+use crate::net::Resolver;
+use crate::cli::init::{self, InitOptions};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::console::{Fault, block_on, failed, print, remark};
+use crate::cli::console::{Fault, block_on, failed, print, remark};
 
 /// The port of gossip where none is said.
 const GOSSIP_PORT: u16 = 9090;
@@ -21,7 +21,7 @@ const GOSSIP_PORT: u16 = 9090;
 const PATIENCE: Duration = Duration::from_secs(3);
 
 #[derive(Args, Clone, Debug)]
-pub(super) struct InitArgs {
+pub(in crate::cli) struct InitArgs {
     /// Write the configuration to this file, or to standard output with `-`
     #[arg(value_name = "FILE", default_value = "lb.yaml")]
     file: PathBuf,
@@ -79,7 +79,7 @@ fn member(text: &str) -> Result<Endpoint, String> {
     read.map_err(|error: EndpointError| error.to_string())
 }
 
-pub(super) fn init(args: &InitArgs) -> Result<(), Fault> {
+pub(in crate::cli) fn run(args: &InitArgs) -> Result<(), Fault> {
     let InitArgs { file, listen, backends, http, cluster, join, node_name, keys, force } =
         args.clone();
     let cluster = cluster || !join.is_empty();

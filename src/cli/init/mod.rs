@@ -3,6 +3,7 @@
 //! What is written was loaded before, so that whatever is asked for is either a good file or a
 //! refusal that says why.
 
+pub(super) mod command;
 mod text;
 
 use std::net::{IpAddr, SocketAddr};

@@ -1,7 +1,7 @@
 use std::os::unix::fs::MetadataExt as _;
 
 use super::*;
-use crate::node::keys;
+use crate::cli::keys;
 
 fn options(dir: &Path) -> InitOptions {
     InitOptions {

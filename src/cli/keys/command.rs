@@ -3,14 +3,14 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use tidegate::cluster::transport::keyring::KeyId;
-use tidegate::node::keys;
+use crate::cluster::transport::keyring::KeyId;
+use crate::cli::keys;
 
-use super::console::{Fault, failed, print};
+use crate::cli::console::{Fault, failed, print};
 
 /// Subcommands of `tidegate keys`.
 #[derive(Debug, Subcommand)]
-pub(super) enum KeysCommand {
+pub(in crate::cli) enum KeysCommand {
     /// Create a key file with one key. Never overwrites an existing file
     Generate(KeysFile),
     /// List the keys with their IDs and fingerprints
@@ -30,21 +30,21 @@ pub(super) enum KeysCommand {
 }
 
 #[derive(Args, Clone, Debug)]
-pub(super) struct KeysFile {
+pub(in crate::cli) struct KeysFile {
     /// Use this key file, which should match `cluster.keys_file`
     #[arg(long, value_name = "FILE", default_value = "cluster.keys")]
     file: PathBuf,
 }
 
 #[derive(Args, Clone, Debug)]
-pub(super) struct KeysChange {
+pub(in crate::cli) struct KeysChange {
     /// Select the key by its ID, from 1 to 255
     key: KeyId,
     #[command(flatten)]
     at: KeysFile,
 }
 
-pub(super) fn change_keys(command: KeysCommand) -> Result<(), Fault> {
+pub(in crate::cli) fn run(command: KeysCommand) -> Result<(), Fault> {
     let done = match command {
         KeysCommand::Generate(at) => keys::generate(&at.file),
         KeysCommand::List(at) => keys::list(&at.file),

@@ -1,5 +1,7 @@
 //! `tidegate keys`: the file of the cluster's keys, made and changed.
 
+pub(super) mod command;
+
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;

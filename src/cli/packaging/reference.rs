@@ -6,7 +6,7 @@ use super::MORE;
 use crate::cli::Cli;
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/cli.md");
-const REGENERATE: &str = "UPDATE_DOCS=1 cargo test --bin tidegate cli_reference";
+const REGENERATE: &str = "UPDATE_DOCS=1 cargo test --lib cli_reference";
 /// An option that at least this many commands share is described once, under "Common options".
 const MIN_COMMON: usize = 12;
 const OPTIONS_TABLE: &str = "| Option | Description |\n| --- | --- |\n";

@@ -1,7 +1,7 @@
 //! What an operator can have the node do from the screen, and the question that comes before.
 
 use serde_json::{Value, json};
-use tidegate::admin::commands::CommandKind;
+use crate::admin::commands::CommandKind;
 
 /// An order to the cluster; the last one is for the asked node alone.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -5,7 +5,7 @@ use ratatui::layout::{Alignment, Constraint, Rect};
 use ratatui::style::{Style, Stylize};
 use ratatui::text::{Span, Text};
 use ratatui::widgets::{Cell, Row, Table};
-use tidegate::admin::overview::verdict::Level;
+use crate::admin::overview::verdict::Level;
 
 use super::levels::{color, mark};
 use super::rows::{self, Align};

@@ -1,9 +1,9 @@
 //! What keys do: those of `htop`, and a letter for each order.
 
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
-use tidegate::admin::overview::{BackendRow, RuleRow};
+use crate::admin::overview::{BackendRow, RuleRow};
 
-use super::orders::{Order, Question};
+use super::actions::{Order, Question};
 use super::rows::{Sort, Subject};
 use super::state::{Mode, State};
 use super::view::View;
@@ -236,8 +236,8 @@ fn places(backends: &[BackendRow], address: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use tidegate::admin::client::ClientError;
-    use tidegate::admin::overview::Overview;
+    use crate::admin::client::ClientError;
+    use crate::admin::overview::Overview;
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! How it is seen that something is wrong.
 
 use ratatui::style::{Color, Style};
-use tidegate::admin::overview::verdict::Level;
+use crate::admin::overview::verdict::Level;
 
 use super::state::State;
 

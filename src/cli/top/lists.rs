@@ -1,10 +1,10 @@
 //! What stands in each list: the rows of the overview, and the events, as text.
 
-use tidegate::admin::api_types::{Ban, Event};
-use tidegate::admin::humanize::{self, count, seconds};
-use tidegate::admin::limited_clients::LimitedClient;
-use tidegate::admin::overview::verdict::{LONG_WAIT_S, Level};
-use tidegate::admin::overview::{BackendRow, CertificateRow, LimitRow, NodeRow, Overview, RuleRow};
+use crate::admin::api_types::{Ban, Event};
+use crate::admin::humanize::{self, count, seconds};
+use crate::admin::limited_clients::LimitedClient;
+use crate::admin::overview::verdict::{LONG_WAIT_S, Level};
+use crate::admin::overview::{BackendRow, CertificateRow, LimitRow, NodeRow, Overview, RuleRow};
 
 use super::rows::Align::{Number, Text};
 use super::rows::{Cell, Row, Sort, Subject, Table, figure, part, sorted, time, whole};

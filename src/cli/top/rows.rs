@@ -2,9 +2,9 @@
 
 use std::cmp::Ordering;
 
-use tidegate::admin::humanize::{count, natural_order, seconds};
-use tidegate::admin::overview::verdict::Level;
-use tidegate::base::text::printable;
+use crate::admin::humanize::{count, natural_order, seconds};
+use crate::admin::overview::verdict::Level;
+use crate::base::text::printable;
 
 use super::view::View;
 

@@ -5,9 +5,9 @@ use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::Stylize;
 use ratatui::text::{Line, Span, Text};
 use ratatui::widgets::{Block, Clear, Paragraph, Wrap};
-use tidegate::admin::humanize::seconds;
-use tidegate::admin::overview::verdict::Level;
-use tidegate::base::text::printable;
+use crate::admin::humanize::seconds;
+use crate::admin::overview::verdict::Level;
+use crate::base::text::printable;
 
 use super::columns;
 use super::keys::{HELP, hints};
@@ -140,7 +140,7 @@ fn views(state: &State, width: u16) -> Line<'static> {
 }
 
 fn latest_events(state: &State, height: u16) -> Text<'static> {
-    let line = |event: &tidegate::admin::api_types::Event| {
+    let line = |event: &crate::admin::api_types::Event| {
         let text = format!("{}  {}", when(event), printable(&event.text, LONGEST));
         Line::styled(text, color(state, event_level(&event.kind)))
     };

@@ -1,12 +1,12 @@
 //! What the screen shows: the last overview and the events, through the view, filter and order that
 //! the keys have chosen.
 
-use tidegate::admin::api_types::Event;
-use tidegate::admin::client::ClientError;
-use tidegate::admin::overview::Overview;
+use crate::admin::api_types::Event;
+use crate::admin::client::ClientError;
+use crate::admin::overview::Overview;
 
 use super::lists::table;
-use super::orders::{Order, Question};
+use super::actions::{Order, Question};
 use super::rows::{Row, Sort, Table};
 use super::view::View;
 

@@ -2,7 +2,7 @@
 //! override that a restart forgets.
 
 use super::Node;
-use super::meant::{NamedPool, list};
+use super::scope::{NamedPool, list};
 use crate::admin::commands::CommandError;
 use crate::base::Endpoint;
 use crate::cluster::Cluster;

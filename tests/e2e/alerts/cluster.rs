@@ -158,6 +158,6 @@ fn pair() -> (Member, Member) {
 fn keys() -> (TempDir, String) {
     let dir = directory();
     let file = dir.path().join("cluster.keys");
-    tidegate::node::keys::generate(&file).unwrap();
+    tidegate::cli::keys::generate(&file).unwrap();
     (dir, format!("keys_file: {}", file.display()))
 }

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::process::Command;
 
 use tempfile::TempDir;
-use tidegate::node::keys;
+use tidegate::cli::keys;
 
 use super::CURL;
 use crate::harness::backend::Backend;

@@ -9,7 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use tempfile::TempDir;
-use tidegate::node::keys::generate;
+use tidegate::cli::keys::generate;
 
 use super::arrivals::Arrival;
 use super::bars::Limit;

@@ -105,7 +105,7 @@ fn write_config(unit: &Unit, root: &Path, certs: &Certs) -> String {
     fs::create_dir_all(&etc).unwrap();
     let [state, logs] = unit.writable().map(|dir| fs::create_dir_all(&dir).map(|()| dir).unwrap());
     fs::write(etc.join("htpasswd"), HTPASSWD).unwrap();
-    tidegate::node::keys::generate(&etc.join("cluster.keys")).unwrap();
+    tidegate::cli::keys::generate(&etc.join("cluster.keys")).unwrap();
     let certificate = certs.pair("server");
     let config = format!(
         r#"workers: 1

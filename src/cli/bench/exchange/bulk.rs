@@ -5,8 +5,8 @@ use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::{Done, Exchange};
-use crate::node::bench::connector::{Connector, Stream};
-use crate::node::bench::failure::Failure;
+use crate::cli::bench::connector::{Connector, Stream};
+use crate::cli::bench::failure::Failure;
 
 /// A direction of bulk.
 struct Bulk {
@@ -18,25 +18,25 @@ struct Bulk {
 }
 
 /// Sends.
-pub(in crate::node::bench) struct Upload(Bulk);
+pub(in crate::cli::bench) struct Upload(Bulk);
 
 /// Receives.
-pub(in crate::node::bench) struct Download(Bulk);
+pub(in crate::cli::bench) struct Download(Bulk);
 
 impl Upload {
-    pub(in crate::node::bench) fn new(connector: Arc<Connector>, size: usize, whole: bool) -> Self {
+    pub(in crate::cli::bench) fn new(connector: Arc<Connector>, size: usize, whole: bool) -> Self {
         Upload(Bulk { connector, size, whole })
     }
 }
 
 impl Download {
-    pub(in crate::node::bench) fn new(connector: Arc<Connector>, size: usize, whole: bool) -> Self {
+    pub(in crate::cli::bench) fn new(connector: Arc<Connector>, size: usize, whole: bool) -> Self {
         Download(Bulk { connector, size, whole })
     }
 }
 
 /// A connection and the bytes to send, or the room to read into.
-pub(in crate::node::bench) type BulkConnection = (Box<dyn Stream>, Vec<u8>);
+pub(in crate::cli::bench) type BulkConnection = (Box<dyn Stream>, Vec<u8>);
 
 impl Bulk {
     async fn open(&self) -> Result<BulkConnection, Failure> {

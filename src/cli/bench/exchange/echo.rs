@@ -9,22 +9,22 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
 
 use super::{Done, Exchange};
-use crate::node::bench::connector::{Connector, Stream};
-use crate::node::bench::failure::Failure;
+use crate::cli::bench::connector::{Connector, Stream};
+use crate::cli::bench::failure::Failure;
 
 /// Bytes of a request that are sent at once, and of an answer that are read at once.
 const PIECE: usize = 64 * 1024;
 
 /// Sends `size` bytes and waits for as many.
-pub(in crate::node::bench) struct Echo {
-    pub(in crate::node::bench) connector: Arc<Connector>,
-    pub(in crate::node::bench) size: usize,
+pub(in crate::cli::bench) struct Echo {
+    pub(in crate::cli::bench) connector: Arc<Connector>,
+    pub(in crate::cli::bench) size: usize,
     /// Use the connection again.
-    pub(in crate::node::bench) keep: bool,
+    pub(in crate::cli::bench) keep: bool,
 }
 
 /// A connection, what is sent on it and what is read from it.
-pub(in crate::node::bench) struct EchoConnection {
+pub(in crate::cli::bench) struct EchoConnection {
     stream: Box<dyn Stream>,
     request: Vec<u8>,
     room: Vec<u8>,

@@ -10,8 +10,8 @@ use crate::http::chunked::{ChunkedBody, Output};
 use crate::http::head::{FieldSpace, HeadLimits};
 use crate::http::message::Framing;
 use crate::http::response::{clarify, parse_response};
-use crate::node::bench::connector::{Connector, Stream};
-use crate::node::bench::failure::{Failure, FailureKind};
+use crate::cli::bench::connector::{Connector, Stream};
+use crate::cli::bench::failure::{Failure, FailureKind};
 
 /// Room to begin with, for small answers.
 const SMALL: usize = 8 * 1024;
@@ -19,18 +19,18 @@ const SMALL: usize = 8 * 1024;
 const LARGE: usize = 128 * 1024;
 
 /// Sends a request and reads its answer.
-pub(in crate::node::bench) struct Http1 {
-    pub(in crate::node::bench) connector: Arc<Connector>,
+pub(in crate::cli::bench) struct Http1 {
+    pub(in crate::cli::bench) connector: Arc<Connector>,
     /// By which the end of an answer is found.
-    pub(in crate::node::bench) method: String,
+    pub(in crate::cli::bench) method: String,
     /// The request as it is sent.
-    pub(in crate::node::bench) text: Arc<[u8]>,
+    pub(in crate::cli::bench) text: Arc<[u8]>,
     /// Use the connection again.
-    pub(in crate::node::bench) keep: bool,
+    pub(in crate::cli::bench) keep: bool,
 }
 
 /// A connection and the room that is read into.
-pub(in crate::node::bench) struct Http1Connection {
+pub(in crate::cli::bench) struct Http1Connection {
     stream: Box<dyn Stream>,
     room: Vec<u8>,
 }

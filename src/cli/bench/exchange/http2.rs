@@ -6,10 +6,10 @@ use bytes::Bytes;
 use h2::client::{self, SendRequest};
 use tokio::sync::Mutex;
 
-use super::carried::{Carried, Counted};
+use super::counted::{Carried, Counted};
 use super::{Done, Exchange};
-use crate::node::bench::connector::Connector;
-use crate::node::bench::failure::{Failure, FailureKind};
+use crate::cli::bench::connector::Connector;
+use crate::cli::bench::failure::{Failure, FailureKind};
 
 /// What the server may send before it is told to go on: enough for a path of 10 Gbit/s and 3 ms.
 const STREAM_WINDOW: u32 = 1 << 20;
@@ -17,7 +17,7 @@ const CONNECTION_WINDOW: u32 = 4 << 20;
 
 /// A connection that takes requests, and what it has carried since somebody looked.
 #[derive(Clone)]
-pub(in crate::node::bench) struct Http2Connection {
+pub(in crate::cli::bench) struct Http2Connection {
     sender: SendRequest<Bytes>,
     carried: Arc<Carried>,
 }
@@ -31,7 +31,7 @@ impl Http2Connection {
 }
 
 /// Sends a request and reads its answer.
-pub(in crate::node::bench) struct Http2 {
+pub(in crate::cli::bench) struct Http2 {
     connector: Arc<Connector>,
     request: http::Request<()>,
     body: Bytes,
@@ -41,7 +41,7 @@ pub(in crate::node::bench) struct Http2 {
 }
 
 impl Http2 {
-    pub(in crate::node::bench) fn new(
+    pub(in crate::cli::bench) fn new(
         connector: Arc<Connector>,
         request: http::Request<()>,
         body: Bytes,

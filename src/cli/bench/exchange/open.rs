@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use super::{Done, Exchange};
-use crate::node::bench::connector::Connector;
-use crate::node::bench::failure::Failure;
+use crate::cli::bench::connector::Connector;
+use crate::cli::bench::failure::Failure;
 
 /// Connects, TLS included, and closes.
-pub(in crate::node::bench) struct Open(pub(in crate::node::bench) Arc<Connector>);
+pub(in crate::cli::bench) struct Open(pub(in crate::cli::bench) Arc<Connector>);
 
 impl Exchange for Open {
     type Connection = ();

@@ -1,9 +1,9 @@
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
 use ratatui::crossterm::event::KeyCode;
-use tidegate::admin::api_types::Event;
-use tidegate::admin::overview::verdict::{Problem, Verdict};
-use tidegate::admin::overview::{BackendRow, Overview};
+use crate::admin::api_types::Event;
+use crate::admin::overview::verdict::{Problem, Verdict};
+use crate::admin::overview::{BackendRow, Overview};
 
 use super::super::keys::press;
 use super::*;
