@@ -9,6 +9,7 @@ use crate::base::View;
 use crate::base::events::EventSink;
 use crate::health::{CircuitTable, LocalVerdicts};
 use crate::net::Resolver;
+use crate::net::socket_registry::SocketRegistry;
 use crate::net::tls::TicketKeys;
 use crate::traffic::{LevelSink, NoCluster, PacerControl, PermitControl, UsageSource};
 
@@ -41,6 +42,8 @@ pub struct ClusterDeps {
     pub config_digest: View<String>,
     /// Resolves seeds.
     pub resolver: Resolver,
+    /// Binds the gossip and push/pull sockets.
+    pub sockets: SocketRegistry,
 }
 
 impl ClusterDeps {
@@ -60,6 +63,7 @@ impl ClusterDeps {
             events: EventSink::default(),
             config_digest,
             resolver,
+            sockets: SocketRegistry::default(),
         }
     }
 }

@@ -20,6 +20,9 @@ mod reader_gone;
 pub mod relay;
 mod renamed;
 pub mod resolver;
+#[cfg(feature = "node")]
+#[doc(hidden)]
+pub mod socket_registry;
 mod tcp_info;
 #[cfg(feature = "node")]
 mod timer;

@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use tokio::net::TcpListener;
 use tokio::sync::{Notify, watch};
 
 use super::admin_view::AdminView;
@@ -14,7 +13,7 @@ use super::disk_writes::DiskWrites;
 use super::events::{self, EventRing};
 use super::expiry::watch_expiry;
 use super::instance::Node;
-use super::listeners::{ListenError, listen_alone};
+use super::listeners::{ControlListener, ListenError};
 use super::overlay;
 use super::overrides::{close_cut, maintain_backends, maintain_bans_and_drains};
 use super::overview::record_traffic;
@@ -34,6 +33,7 @@ use crate::cluster::{Cluster, ClusterDeps, ClusterError, QuestionSender};
 use crate::config::{AdminPlan, Plan};
 use crate::health::{CircuitTable, LocalVerdicts, NoVotes, VoteSource};
 use crate::http::sticky_cookie::CookieKeys;
+use crate::net::socket_registry::SocketRegistry;
 use crate::net::tls::TicketKeys;
 use crate::net::{ResolveError, Resolver, port_in_use};
 use crate::proxy::{Snapshot, Workers};
@@ -90,16 +90,17 @@ impl Node {
         let permits = Arc::new(PermitStore::default());
         let pacers = Arc::new(SharedPacers::default());
         let tickets = TicketKeys::new();
+        let sockets = SocketRegistry::default();
         let (digest, digest_view) = publish_and_view(plan.digest.clone());
 
         // The admin address first: probes should be answered from the start.
         let address = plan.admin.listen;
-        let admin_listener = TcpListener::bind(address)
-            .await
+        let admin_listener = ControlListener::admin(&sockets, address)
             .map_err(|error| BootError::Admin { address, error })?;
 
         let health_listener =
-            plan.admin.health.map(listen_alone).transpose().map_err(BootError::Health)?;
+            plan.admin.health.map(|address| ControlListener::health(&sockets, address));
+        let health_listener = health_listener.transpose().map_err(BootError::Health)?;
 
         let name = match &plan.cluster {
             Some(cluster) => cluster.node_name.clone(),
@@ -126,6 +127,7 @@ impl Node {
                     events: event_sink.clone(),
                     config_digest: digest_view,
                     resolver: resolver.clone(),
+                    sockets: sockets.clone(),
                 },
             )?),
             None => None,
@@ -187,6 +189,7 @@ impl Node {
             snapshot,
             digest,
             rule_deps,
+            sockets,
             listeners: tokio::sync::Mutex::default(),
             workers,
             cluster,
@@ -215,7 +218,7 @@ impl Node {
         });
         if let Some(listener) = health_listener {
             let sources = Arc::new(AdminView(Arc::downgrade(&node)));
-            let serving = admin::serve_readiness(listener, sources, drain.clone());
+            let serving = listener.serve(drain.clone(), move |listener, drain| admin::serve_readiness(listener, sources, drain));
             node.admin.lock().push(spawn_supervised("health endpoint", serving));
         }
         node.serve_admin(admin_listener, drain);
@@ -266,7 +269,7 @@ impl Node {
         let previous = self.snapshot.current();
         let bound = {
             let wanted = plan.rules.iter().flat_map(|rule| rule.listen.iter().copied());
-            listeners.bind(wanted, self.boot_plan.workers, &plan.tcp)?
+            listeners.bind(&self.sockets, wanted, self.boot_plan.workers, &plan.tcp)?
         };
         let running_plan =
             self.overrides.with_store(|store| overlay::apply(&plan, store, time::now()));
@@ -282,12 +285,12 @@ impl Node {
         Ok(())
     }
 
-    fn serve_admin(self: &Arc<Self>, listener: TcpListener, drain: DrainWatch) {
+    fn serve_admin(self: &Arc<Self>, listener: ControlListener, drain: DrainWatch) {
         // Weak: a node must not keep itself alive through its own admin listener.
         let sources = Arc::new(AdminView(Arc::downgrade(self)));
         let AdminPlan { token, trusted_origins, .. } = self.boot_plan.admin.clone();
         let plan = ServerPlan { trusted_origins, ..ServerPlan::new(token) };
-        let serving = admin::serve(plan, listener, sources, drain);
+        let serving = listener.serve(drain, move |listener, drain| admin::serve(plan, listener, sources, drain));
         self.admin.lock().push(spawn_supervised("admin", serving));
     }
 

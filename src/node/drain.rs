@@ -44,7 +44,7 @@ impl Node {
         );
         sleep(plan.drain_delay).await;
 
-        self.workers.unlisten_all().await;
+        self.listeners.lock().await.close_all(&self.workers).await;
         self.drain.advance(Draining::Started);
         tracing::info!(
             shutdown_timeout_s = plan.shutdown_timeout.as_secs_f64(),

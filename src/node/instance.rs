@@ -25,6 +25,7 @@ use crate::base::{NodeName, Publisher, time};
 use crate::cluster::Cluster;
 use crate::cluster::overrides::{BackendRef, Overrides};
 use crate::config::{FileFingerprints, Plan};
+use crate::net::socket_registry::SocketRegistry;
 use crate::proxy::{Snapshot, Workers};
 use crate::traffic::Bans;
 
@@ -47,6 +48,8 @@ pub struct Node {
     pub(super) snapshot: Publisher<Snapshot>,
     pub(super) digest: Publisher<String>,
     pub(super) rule_deps: RuleDeps,
+    pub(super) sockets: SocketRegistry,
+    /// The rule listeners. This lock also serializes snapshot changes.
     pub(super) listeners: tokio::sync::Mutex<Listeners>,
     pub(super) workers: Workers,
     pub(super) cluster: Option<Cluster>,
@@ -102,6 +105,11 @@ impl Node {
         if let Some(log) = &self.snapshot.current().access_log {
             log.reopen();
         }
+    }
+
+    /// The registry of this node's listening sockets.
+    pub fn sockets(&self) -> &SocketRegistry {
+        &self.sockets
     }
 
     /// The plan in force.

@@ -1,109 +1,151 @@
-//! Listeners by address: bound once, carried over by every reload that still wants them.
+//! The node's TCP listeners. A rule's address is bound once and stays open across every reload that
+//! still uses it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 
-use crate::base::ListenAddr;
-use crate::net::{TcpOptions, bind_listener, bind_listeners, has_address, port_in_use};
+use crate::base::{DrainWatch, Draining, ListenAddr};
+use crate::net::socket_registry::{Registration, SocketRegistry};
+use crate::net::{TcpOptions, has_address, port_in_use};
 use crate::proxy::Workers;
 
-/// The addresses that the workers accept on now.
+/// The addresses on which the workers currently accept connections.
 #[derive(Debug, Default)]
 pub(super) struct Listeners {
-    open: BTreeSet<ListenAddr>,
+    open: BTreeMap<ListenAddr, Registration>,
 }
 
-/// New sockets, bound but not yet accepting: dropping this undoes the binding.
+/// Sockets that are bound but not served yet. Dropping this closes them.
 #[derive(Debug)]
-pub(super) struct Bound {
-    sockets: Vec<(ListenAddr, Vec<TcpListener>)>,
+pub(super) struct PendingListeners {
+    sockets: Vec<(ListenAddr, Vec<TcpListener>, Registration)>,
     wanted: BTreeSet<ListenAddr>,
+}
+
+/// A listener that the control runtime serves: the admin API or the health endpoint.
+#[derive(Debug)]
+pub(super) struct ControlListener {
+    listener: tokio::net::TcpListener,
+    registration: Registration,
 }
 
 /// An address that could not be bound.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot listen on {address}: {error}{}", remedy(.error, .address))]
+#[error("cannot listen on {address}: {error}{}", hint(.error, .address))]
 pub struct ListenError {
     address: SocketAddr,
     error: io::Error,
 }
 
-fn remedy(error: &io::Error, address: &SocketAddr) -> String {
+impl Listeners {
+    /// Binds the addresses in `wanted` that are not open yet, with one socket per worker.
+    pub(super) fn bind(
+        &self,
+        registry: &SocketRegistry,
+        wanted: impl IntoIterator<Item = SocketAddr>,
+        workers: usize,
+        tcp: &TcpOptions,
+    ) -> Result<PendingListeners, ListenError> {
+        let wanted: BTreeSet<ListenAddr> = wanted.into_iter().map(ListenAddr).collect();
+        let mut sockets = Vec::new();
+        for &address in wanted.iter().filter(|address| !self.open.contains_key(address)) {
+            // The address cannot be bound exclusively while a wider or narrower listener, which
+            // this reload closes, is still open.
+            let bound = if self.open.keys().any(|open| open.overlaps(address)) {
+                registry.overlapping_tcp_group(address.0, workers, tcp)
+            } else {
+                registry.tcp_group(address.0, workers, tcp)
+            };
+            let (group, registration) =
+                bound.map_err(|error| ListenError { address: address.0, error })?;
+            warn_if_unassigned(address.0);
+            sockets.push((address, group, registration));
+        }
+        Ok(PendingListeners { sockets, wanted })
+    }
+
+    /// Closes the listeners that `pending` no longer needs. Connections in their accept queues are
+    /// accepted first, under the current snapshot.
+    pub(super) async fn close_unwanted(&mut self, pending: &PendingListeners, workers: &Workers) {
+        let unwanted = self.open.extract_if(.., |address, _| !pending.wanted.contains(address));
+        for (address, registration) in unwanted {
+            // The workers must hold the last descriptors, so that each socket closes as soon as its
+            // queue is empty.
+            drop(registration);
+            workers.unlisten(address);
+        }
+        workers.settled().await;
+    }
+
+    /// Hands the new sockets to the workers. The snapshot with their rules must be published first.
+    pub(super) fn open(&mut self, pending: PendingListeners, workers: &Workers) {
+        for (address, group, registration) in pending.sockets {
+            workers.listen(address, group);
+            self.open.insert(address, registration);
+        }
+    }
+
+    /// Closes all listeners, after accepting the connections in their queues.
+    pub(super) async fn close_all(&mut self, workers: &Workers) {
+        self.open.clear();
+        workers.unlisten_all().await;
+    }
+}
+
+impl ControlListener {
+    /// Binds `admin.listen`.
+    pub(super) fn admin(registry: &SocketRegistry, address: SocketAddr) -> io::Result<Self> {
+        registry.tcp(address).and_then(Self::new)
+    }
+
+    /// Binds `admin.health_endpoint`, which may be a floating address that this host gets later.
+    pub(super) fn health(
+        registry: &SocketRegistry,
+        address: SocketAddr,
+    ) -> Result<Self, ListenError> {
+        let bound = registry.tcp_freebind(address).and_then(Self::new);
+        warn_if_unassigned(address);
+        bound.map_err(|error| ListenError { address, error })
+    }
+
+    /// Runs `server` on the listener. The socket leaves the registry when the drain is over, although
+    /// the server may take longer to finish its open connections.
+    pub(super) async fn serve<F: Future<Output = ()>>(
+        self,
+        mut drain: DrainWatch,
+        server: impl FnOnce(tokio::net::TcpListener, DrainWatch) -> F,
+    ) {
+        let ControlListener { listener, registration } = self;
+        let serving = server(listener, drain.clone());
+        let releasing = async move {
+            drain.reached(Draining::Over).await;
+            drop(registration);
+        };
+        tokio::join!(releasing, serving);
+    }
+
+    fn new((listener, registration): (TcpListener, Registration)) -> io::Result<Self> {
+        Ok(ControlListener { listener: tokio::net::TcpListener::from_std(listener)?, registration })
+    }
+}
+
+fn hint(error: &io::Error, address: &SocketAddr) -> String {
     if let Some(holder) = port_in_use(error, address) {
         return format!("; {holder}");
     }
-    let remedy = match error.kind() {
+    let hint = match error.kind() {
         io::ErrorKind::PermissionDenied => {
             "; ports below 1024 require CAP_NET_BIND_SERVICE: grant it, or choose another port"
         }
         io::ErrorKind::AddrNotAvailable => "; this host has no such address",
         _ => "",
     };
-    remedy.to_owned()
+    hint.to_owned()
 }
 
-/// A listener of the node's own at `address`, for the control runtime.
-pub(super) fn listen_alone(address: SocketAddr) -> Result<tokio::net::TcpListener, ListenError> {
-    let bound = bind_listeners(address, 1, &TcpOptions::default()).and_then(|mut bound| {
-        let listener = bound.pop().ok_or(io::ErrorKind::NotFound)?;
-        tokio::net::TcpListener::from_std(listener)
-    });
-    warn_if_absent(address);
-    bound.map_err(|error| ListenError { address, error })
-}
-
-fn warn_if_absent(address: SocketAddr) {
+fn warn_if_unassigned(address: SocketAddr) {
     if !has_address(address) {
-        tracing::warn!(
-            listen = %address,
-            "listen address is not assigned to this host yet"
-        );
-    }
-}
-
-impl Listeners {
-    /// Binds what `wanted` names and is not open yet: one socket per worker and address.
-    pub(super) fn bind(
-        &self,
-        wanted: impl IntoIterator<Item = SocketAddr>,
-        workers: usize,
-        tcp: &TcpOptions,
-    ) -> Result<Bound, ListenError> {
-        let wanted: BTreeSet<ListenAddr> = wanted.into_iter().map(ListenAddr).collect();
-        let sockets = wanted
-            .difference(&self.open)
-            .map(|&address| {
-                // Beside a wider or narrower listener of our own, which this reload closes, the
-                // address cannot be ours alone yet.
-                let beside_own = self.open.iter().any(|open| open.overlaps(address));
-                let sockets = if beside_own {
-                    (0..workers).map(|_| bind_listener(address.0, tcp)).collect()
-                } else {
-                    bind_listeners(address.0, workers, tcp)
-                };
-                let sockets = sockets.map_err(|error| ListenError { address: address.0, error })?;
-                warn_if_absent(address.0);
-                Ok((address, sockets))
-            })
-            .collect::<Result<_, ListenError>>()?;
-        Ok(Bound { sockets, wanted })
-    }
-
-    /// Closes the listeners that `bound` no longer has, once every connection in their accept
-    /// queues was accepted under the snapshot that is published now.
-    pub(super) async fn close_unwanted(&self, bound: &Bound, workers: &Workers) {
-        for unwanted in self.open.difference(&bound.wanted) {
-            workers.unlisten(*unwanted);
-        }
-        workers.settled().await;
-    }
-
-    /// Hands the new sockets to the workers. Publish the snapshot that knows them first.
-    pub(super) fn open(&mut self, bound: Bound, workers: &Workers) {
-        for (address, sockets) in bound.sockets {
-            workers.listen(address, sockets);
-        }
-        self.open = bound.wanted;
+        tracing::warn!(listen = %address, "listen address is not assigned to this host yet");
     }
 }

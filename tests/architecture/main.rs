@@ -162,6 +162,15 @@ fn only_one_file_reads_a_clock() {
     );
 }
 
+/// A listener that bypasses the registry could not be handed to another process.
+#[test]
+fn listening_sockets_are_bound_through_the_registry() {
+    forbid(
+        |source| ["node", "cluster", "admin", "proxy"].contains(&source.top.as_str()),
+        &["TcpListener::bind(", "bind_listener(", "bind_listeners(", "bind_udp("],
+    );
+}
+
 #[test]
 fn unsafe_stays_in_one_module() {
     forbid(|source| source.top != "net", &["unsafe {", "unsafe fn", "unsafe impl"]);

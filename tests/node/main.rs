@@ -24,6 +24,7 @@ mod retries;
 mod route_overrides;
 mod sessions;
 mod shown_config;
+mod sockets;
 #[path = "../support/mod.rs"]
 mod support;
 mod tickets;

@@ -22,7 +22,8 @@ use crate::cluster::plan::{ClusterPlan, SyncAt};
 use crate::cluster::state::{State, StateDir, StateWriter};
 use crate::cluster::status::{AgentStatus, PublishedVotes};
 use crate::cluster::transport::public_ip::is_public;
-use crate::net::{TcpOptions, bind_listeners, bind_udp, has_address};
+use crate::net::has_address;
+use crate::net::socket_registry::{Registration, SocketRegistry};
 
 /// Target of this file's events, which `log.level` selects.
 const LOG: &str = "tidegate::cluster::handle";
@@ -37,10 +38,10 @@ impl Cluster {
     pub fn start(plan: ClusterPlan, deps: ClusterDeps) -> Result<Cluster, ClusterError> {
         check(&plan)?;
         let bind_error = |error| ClusterError::Bind { address: plan.bind, error };
-        let socket = bind_udp(plan.bind).map_err(bind_error)?;
+        let (socket, udp_registration) = deps.sockets.udp(plan.bind).map_err(bind_error)?;
         let bound = socket.local_addr().map_err(bind_error)?;
 
-        let (listener, sync_bound) = listen(&plan, bound)?;
+        let (listener, sync_bound, tcp_registration) = listen(&deps.sockets, &plan, bound)?;
         let sync = SyncAt::new(sync_bound, bound);
 
         let (node, state, state_writer) = load_state(&plan, &deps.overrides)?;
@@ -98,7 +99,11 @@ impl Cluster {
         };
         let thread = std::thread::Builder::new()
             .name("gossip".to_owned())
-            .spawn(move || run(agent, command_receiver, request_receiver, ready))
+            .spawn(move || {
+                // Held by the thread, so that the ports are released when the agent exits.
+                let _registrations = (udp_registration, tcp_registration);
+                run(agent, command_receiver, request_receiver, ready);
+            })
             .map_err(ClusterError::Thread)?;
         let (commands, thread) = (Some(commands), Some(thread));
         let requests = Arc::new(requests);
@@ -123,18 +128,18 @@ impl Cluster {
 
 /// Listens for push/pull: beside gossip, at the same port, unless the plan says otherwise.
 fn listen(
+    sockets: &SocketRegistry,
     plan: &ClusterPlan,
     gossip: SocketAddr,
-) -> Result<(TcpListener, SocketAddr), ClusterError> {
+) -> Result<(TcpListener, SocketAddr, Registration), ClusterError> {
     let bind = |address: SocketAddr| {
         // Peers call a node at an address of its own: one that moves between hosts is another's.
         if !has_address(address) {
             return Err(io::ErrorKind::AddrNotAvailable.into());
         }
-        let mut all = bind_listeners(address, 1, &TcpOptions::default())?;
-        let listener = all.pop().ok_or(io::ErrorKind::NotFound)?;
+        let (listener, registration) = sockets.tcp_freebind(address)?;
         let bound = listener.local_addr()?;
-        Ok((listener, bound))
+        Ok((listener, bound, registration))
     };
     // The system chose a port of its own: that it is free for UDP does not make it so for TCP.
     if plan.sync == plan.bind && plan.bind.port() == 0 {

@@ -1,0 +1,211 @@
+//! Binds and tracks all listening sockets of a node: rules, admin API, health endpoint and cluster.
+//!
+//! The caller serves the socket, and the registry keeps a duplicate descriptor, so that all sockets
+//! can be handed to another process from one place. A socket therefore closes only after both the
+//! socket and its [`Registration`] are dropped.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::io;
+use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::os::fd::{AsFd, OwnedFd};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use super::options::{TcpOptions, bind_listener, bind_listeners, bind_udp};
+
+/// The listening sockets of one node. Clones share the same registry.
+#[derive(Clone, Debug, Default)]
+pub struct SocketRegistry {
+    sockets: Arc<Mutex<BTreeMap<SocketKey, Vec<OwnedFd>>>>,
+}
+
+/// Identifies a listening socket, or a `SO_REUSEPORT` group of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SocketKey {
+    /// The transport protocol.
+    pub transport: Transport,
+    /// The bound address. A request for port 0 is registered under the assigned port.
+    pub address: SocketAddr,
+}
+
+/// The transport protocol of a listening socket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Transport {
+    /// A TCP listener.
+    Tcp,
+    /// A UDP socket.
+    Udp,
+}
+
+/// Keeps a socket in the registry, and therefore open, until it is dropped.
+#[derive(Debug)]
+#[must_use = "dropping a registration removes the socket from the registry"]
+pub struct Registration {
+    registry: SocketRegistry,
+    key: SocketKey,
+}
+
+impl SocketRegistry {
+    /// Binds a non-blocking TCP listener with the system's default options. The address must be
+    /// assigned to this host.
+    ///
+    /// # Errors
+    /// The address cannot be bound.
+    pub fn tcp(&self, address: SocketAddr) -> io::Result<(TcpListener, Registration)> {
+        let listener = TcpListener::bind(address)?;
+        listener.set_nonblocking(true)?;
+        let registration = self.register(Transport::Tcp, listener.local_addr()?, &[&listener])?;
+        Ok((listener, registration))
+    }
+
+    /// Binds a non-blocking TCP listener with the default [`TcpOptions`]. The address does not have
+    /// to be assigned to this host yet (`IP_FREEBIND`).
+    ///
+    /// # Errors
+    /// The address cannot be bound.
+    pub fn tcp_freebind(&self, address: SocketAddr) -> io::Result<(TcpListener, Registration)> {
+        let (mut group, registration) = self.tcp_group(address, 1, &TcpOptions::default())?;
+        Ok((group.pop().ok_or(io::ErrorKind::NotFound)?, registration))
+    }
+
+    /// Binds a `SO_REUSEPORT` group of `count` non-blocking TCP listeners, with `IP_FREEBIND`.
+    ///
+    /// # Errors
+    /// The address cannot be bound, or another socket already listens on it.
+    pub fn tcp_group(
+        &self,
+        address: SocketAddr,
+        count: usize,
+        options: &TcpOptions,
+    ) -> io::Result<(Vec<TcpListener>, Registration)> {
+        self.register_group(bind_listeners(address, count, options)?)
+    }
+
+    /// Like [`SocketRegistry::tcp_group`], but allows an overlap with another group. A reload needs
+    /// this to replace a wildcard listener with a specific address on the same port, or the reverse.
+    ///
+    /// # Errors
+    /// The address cannot be bound, or exactly this address is already registered.
+    pub fn overlapping_tcp_group(
+        &self,
+        address: SocketAddr,
+        count: usize,
+        options: &TcpOptions,
+    ) -> io::Result<(Vec<TcpListener>, Registration)> {
+        let group = (0..count).map(|_| bind_listener(address, options));
+        self.register_group(group.collect::<io::Result<_>>()?)
+    }
+
+    /// Binds a non-blocking UDP socket.
+    ///
+    /// # Errors
+    /// The address cannot be bound.
+    pub fn udp(&self, address: SocketAddr) -> io::Result<(UdpSocket, Registration)> {
+        let socket = bind_udp(address)?;
+        let registration = self.register(Transport::Udp, socket.local_addr()?, &[&socket])?;
+        Ok((socket, registration))
+    }
+
+    /// Duplicates the descriptors of all registered sockets. The sockets keep their addresses and
+    /// queues for as long as the duplicates are open. The duplicates are close-on-exec.
+    ///
+    /// # Errors
+    /// The process has run out of file descriptors.
+    pub fn export(&self) -> io::Result<BTreeMap<SocketKey, Vec<OwnedFd>>> {
+        self.sockets.lock().iter().map(|(key, group)| Ok((*key, duplicate(group)?))).collect()
+    }
+
+    fn register_group(
+        &self,
+        group: Vec<TcpListener>,
+    ) -> io::Result<(Vec<TcpListener>, Registration)> {
+        let address = group.first().ok_or(io::ErrorKind::InvalidInput)?.local_addr()?;
+        let registration = self.register(Transport::Tcp, address, &group)?;
+        Ok((group, registration))
+    }
+
+    fn register(
+        &self,
+        transport: Transport,
+        address: SocketAddr,
+        sockets: &[impl AsFd],
+    ) -> io::Result<Registration> {
+        let key = SocketKey { transport, address };
+        match self.sockets.lock().entry(key) {
+            Entry::Occupied(_) => Err(io::ErrorKind::AddrInUse.into()),
+            Entry::Vacant(entry) => {
+                entry.insert(duplicate(sockets)?);
+                Ok(Registration { registry: self.clone(), key })
+            }
+        }
+    }
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        self.registry.sockets.lock().remove(&self.key);
+    }
+}
+
+fn duplicate(sockets: &[impl AsFd]) -> io::Result<Vec<OwnedFd>> {
+    sockets.iter().map(|socket| socket.as_fd().try_clone_to_owned()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{IpAddr, Ipv4Addr, TcpStream};
+
+    use super::*;
+
+    const ANY_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
+
+    /// The transport, address and number of sockets of each entry.
+    fn entries(registry: &SocketRegistry) -> Vec<(Transport, SocketAddr, usize)> {
+        let exported = registry.export().unwrap();
+        exported.iter().map(|(key, group)| (key.transport, key.address, group.len())).collect()
+    }
+
+    #[test]
+    fn sockets_are_listed_by_bound_address_until_their_registration_is_dropped() {
+        let registry = SocketRegistry::default();
+        let (group, tcp) = registry.tcp_group(ANY_PORT, 3, &TcpOptions::default()).unwrap();
+        let (socket, udp) = registry.udp(ANY_PORT).unwrap();
+        let tcp_entry = (Transport::Tcp, group[0].local_addr().unwrap(), 3);
+        let udp_entry = (Transport::Udp, socket.local_addr().unwrap(), 1);
+        assert_eq!(entries(&registry), [tcp_entry, udp_entry]);
+        drop(tcp);
+        assert_eq!(entries(&registry), [udp_entry]);
+        drop(udp);
+        assert_eq!(entries(&registry), []);
+    }
+
+    #[test]
+    fn binding_a_registered_address_fails_and_keeps_the_entry() {
+        let (registry, options) = (SocketRegistry::default(), TcpOptions::default());
+        let (listener, _registration) = registry.tcp_freebind(ANY_PORT).unwrap();
+        let address = listener.local_addr().unwrap();
+        for error in [
+            registry.tcp(address).unwrap_err(),
+            registry.tcp_group(address, 2, &options).unwrap_err(),
+            registry.overlapping_tcp_group(address, 2, &options).unwrap_err(),
+        ] {
+            assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
+        }
+        assert_eq!(entries(&registry), [(Transport::Tcp, address, 1)]);
+    }
+
+    #[test]
+    fn exported_listener_keeps_its_accept_queue_after_the_original_closes() {
+        let registry = SocketRegistry::default();
+        let (listener, registration) = registry.tcp(ANY_PORT).unwrap();
+        let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let (_, mut group) = registry.export().unwrap().pop_first().unwrap();
+        drop((listener, registration));
+
+        let inherited = TcpListener::from(group.remove(0));
+        inherited.set_nonblocking(false).unwrap();
+        assert_eq!(inherited.accept().unwrap().1, client.local_addr().unwrap());
+    }
+}
