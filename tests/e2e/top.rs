@@ -49,7 +49,7 @@ fn top_shows_the_cluster_and_leaves_the_terminal_as_it_was() {
     trio.nodes[0].relaunch();
     wait_for(&mut terminal, &["stale"]);
     // Its rule listens on a port of its own: so says the verdict, once there is one again.
-    wait_for(&mut terminal, &["another", "configuration"]);
+    wait_for(&mut terminal, &["different", "configuration"]);
 
     // No shell could go on with it here, so that it is not stopped.
     terminal.press("\x1a");
