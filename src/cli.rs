@@ -1,58 +1,59 @@
-//! The commands and their arguments. Exit codes: 0, 1 for a configuration or start-up fault and for a node that
-//! does not answer or is not ready, 2 for wrong usage.
+//! The command line: argument parsing and one module per command.
+//!
+//! Exit codes are 0 for success, 2 for invalid usage, and 1 for any other failure.
 
+mod admin_api;
 mod all_nodes;
+pub mod backend_server;
 mod backends;
 pub mod bench;
-pub mod backend_server;
 pub mod certs;
 mod check;
 pub mod client;
-mod demo;
-mod help;
-mod user;
 mod configuration;
 mod connections;
 mod console;
+mod demo;
 pub mod doctor;
 mod events;
+mod help;
 mod hints;
 pub mod init;
 pub mod keys;
 mod limits;
 mod names;
 mod overrides;
-mod admin_api;
 mod packaging;
 mod show_config;
-mod top;
 mod test_tools;
+mod top;
+mod user;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{ArgAction, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use crate::admin::commands::CommandKind;
 use crate::admin::tables;
 use crate::node;
+use clap::{ArgAction, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
+use admin_api::{AdminArgs, NodeArgs, ViewArgs, view};
 use all_nodes::NodeScopeArgs;
 use backends::BackendsArgs;
 use configuration::{CheckArgs, ConfigArgs, FileArgs, RunArgs};
 use connections::ConnectionsArgs;
-use console::Fault;
+use console::CliError;
 use doctor::command::DoctorArgs;
 use events::EventArgs;
 use init::command::InitArgs;
 use keys::command::KeysCommand;
 use limits::LimitsArgs;
 use overrides::{BackendCommand, BackendSelectorArgs, BanArgs, CutDrainArgs, UnbanArgs};
-use admin_api::{AdminArgs, NodeArgs, ViewArgs, view};
 use packaging::{CompletionsArgs, ManPagesArgs};
 use show_config::ConfigCommand;
-use top::TopArgs;
 use test_tools::{BackendArgs, CertsArgs, ClientArgs};
+use top::TopArgs;
 
 /// A TCP, TLS and HTTP load balancer with built-in clustering.
 #[derive(Debug, Parser)]
@@ -159,40 +160,40 @@ enum Command {
 }
 
 impl Cli {
-    /// Parses the words that were typed, the program's name first.
-    fn read(words: &[OsString]) -> Result<Cli, clap::Error> {
+    /// Parses the command line. The first element is the program name.
+    fn read(argv: &[OsString]) -> Result<Cli, clap::Error> {
         let mut command = help::grouped(Cli::command());
-        let matches = command.try_get_matches_from_mut(words)?;
+        let matches = command.try_get_matches_from_mut(argv)?;
         Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))
     }
 
-    /// The command that was named, or what the options alone ask for.
-    fn meant(self) -> Command {
-        let at = FileArgs { named: self.run, file: None };
+    /// Returns the subcommand. Without one, `-t` selects `check` and anything else `run`.
+    fn into_command(self) -> Command {
+        let path_args = FileArgs { option: self.run, file: None };
         self.command.unwrap_or(match self.test {
-            true => Command::Check(CheckArgs { at, user: None }),
-            false => Command::Run(RunArgs { at, last_good: self.last_good }),
+            true => Command::Check(CheckArgs { path_args, user: None }),
+            false => Command::Run(RunArgs { path_args, last_good: self.last_good }),
         })
     }
 }
 
 /// Reads the command line and runs the command.
 pub fn main() -> ExitCode {
-    let words = hints::as_ours(std::env::args_os().collect());
-    let command = match Cli::read(&words) {
-        Ok(cli) => cli.meant(),
-        Err(error) => match hints::hint(&error, &words) {
+    let argv = hints::translate_args(std::env::args_os().collect());
+    let command = match Cli::read(&argv) {
+        Ok(cli) => cli.into_command(),
+        Err(error) => match hints::hint(&error, &argv) {
             Some(hint) => return fail(&hint, 2),
             None => error.exit(),
         },
     };
-    let done = match command {
-        Command::Run(args) => return node::run(&args.at.path(), args.last_good.as_deref()),
-        Command::Check(args) => return check::check(&args.at.path(), args.user.as_deref()),
+    let result = match command {
+        Command::Run(args) => return node::run(&args.path_args.path(), args.last_good.as_deref()),
+        Command::Check(args) => return check::check(&args.path_args.path(), args.user.as_deref()),
         Command::Init(args) => init::command::run(&args),
         Command::Doctor(args) => match doctor::command::run(&args) {
             Ok(code) => return code,
-            Err(fault) => Err(fault),
+            Err(message) => Err(message),
         },
         Command::Config(command) => show_config::run(&command),
         Command::Demo => return demo::demo(),
@@ -223,15 +224,15 @@ pub fn main() -> ExitCode {
         Command::Completions(args) => packaging::completions(&args, Cli::command()),
         Command::ManPages(args) => packaging::man_pages(&args, Cli::command()),
     };
-    match done {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
-        Err(Fault::Usage(fault)) => fail(&fault, 2),
-        Err(Fault::Failed(fault)) => fail(&fault, 1),
+        Err(CliError::Usage(message)) => fail(&message, 2),
+        Err(CliError::Failed(message)) => fail(&message, 1),
     }
 }
 
-fn fail(fault: &str, code: u8) -> ExitCode {
-    console::remark(format_args!("{fault}"));
+fn fail(message: &str, code: u8) -> ExitCode {
+    console::print_note(format_args!("{message}"));
     ExitCode::from(code)
 }
 
@@ -242,34 +243,34 @@ mod tests {
 
     use super::*;
 
-    fn words(line: &str) -> Vec<OsString> {
-        hints::as_ours(line.split_whitespace().map(OsString::from).collect())
+    fn argv(line: &str) -> Vec<OsString> {
+        hints::translate_args(line.split_whitespace().map(OsString::from).collect())
     }
 
     fn parse(line: &str) -> Result<Cli, clap::Error> {
-        Cli::read(&words(line))
+        Cli::read(&argv(line))
     }
 
-    /// Which of the two the line asks for, and the file.
-    fn asked(line: &str) -> (&'static str, PathBuf) {
-        match parse(line).unwrap().meant() {
-            Command::Run(args) => ("run", args.at.path()),
-            Command::Check(args) => ("check", args.at.path()),
+    /// Returns whether `line` selects `run` or `check`, and the configuration path.
+    fn selected(line: &str) -> (&'static str, PathBuf) {
+        match parse(line).unwrap().into_command() {
+            Command::Run(args) => ("run", args.path_args.path()),
+            Command::Check(args) => ("check", args.path_args.path()),
             other => panic!("{other:?}"),
         }
     }
 
     fn config(line: &str) -> PathBuf {
-        asked(line).1
+        selected(line).1
     }
 
     #[test]
-    fn the_command_line_is_sound() {
+    fn clap_definitions_are_consistent() {
         Cli::command().debug_assert();
     }
 
     #[test]
-    fn run_is_what_happens_without_a_command() {
+    fn run_is_the_default_command() {
         assert_eq!(config("tidegate"), Path::new("lb.yaml"));
         assert_eq!(config("tidegate -c a.yaml"), Path::new("a.yaml"));
         assert_eq!(config("tidegate run --config a.yaml"), Path::new("a.yaml"));
@@ -279,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_checked_and_run_as_others_have_it() {
+    fn nginx_and_haproxy_flags_select_check_or_run() {
         for (line, command, file) in [
             ("tidegate -t", "check", "lb.yaml"),
             ("tidegate --test", "check", "lb.yaml"),
@@ -295,14 +296,14 @@ mod tests {
             ("tidegate run -f a.yaml", "run", "a.yaml"),
             ("tidegate run -c -", "run", "-"),
         ] {
-            assert_eq!(asked(line), (command, file.into()), "{line}");
+            assert_eq!(selected(line), (command, file.into()), "{line}");
         }
     }
 
     #[test]
-    fn a_command_of_others_is_answered_by_ours() {
-        let hint = |line: &str| hints::hint(&parse(line).unwrap_err(), &words(line));
-        for (line, ours) in [
+    fn commands_of_other_proxies_get_a_hint() {
+        let hint = |line: &str| hints::hint(&parse(line).unwrap_err(), &argv(line));
+        for (line, expected) in [
             ("tidegate start", "`tidegate run FILE`"),
             ("tidegate start --config a.yaml", "`tidegate run FILE`"),
             ("tidegate stop", "`tidegate leave`"),
@@ -327,7 +328,7 @@ mod tests {
             ("tidegate watch", "`tidegate top`"),
         ] {
             let hint = hint(line);
-            assert!(hint.as_ref().is_some_and(|hint| hint.contains(ours)), "{line}: {hint:?}");
+            assert!(hint.as_ref().is_some_and(|hint| hint.contains(expected)), "{line}: {hint:?}");
         }
         for line in [
             "tidegate fly",
@@ -340,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_usage_is_exit_code_2_and_help_is_not() {
+    fn invalid_usage_exits_2_and_help_exits_0() {
         for line in [
             "tidegate fly",
             "tidegate run --confg a.yaml",

@@ -1,33 +1,34 @@
-//! tidegate: a load balancer that comes as a cluster.
+//! tidegate: a TCP, TLS and HTTP load balancer with built-in clustering.
 //!
-//! Every node runs the whole proxy data plane and a SWIM gossip agent. The modules stand in layers; a
-//! module imports only from layers below its own (`tests/architecture` checks this,
+//! Every node runs the complete proxy data plane and a SWIM gossip agent. The modules form layers,
+//! and a module imports only from layers below its own (`tests/architecture` checks this, and
 //! `docs/architecture.md` explains it):
 //!
 //! ```text
 //! 7  cli                        commands and tools
-//! 6  node                       boot, build, reload, drain
-//! 5  config      admin          the configuration as a plan   |  metrics, API and tables
-//! 4  proxy                      a connection from accept to its end
+//! 6  node                       startup, reload, sockets, shutdown
+//! 5  config      admin          configuration parsing         |  metrics, API and tables
+//! 4  proxy                      connection and request handling
 //! 3  upstream    cluster        pools and connecting          |  membership and gossip
-//! 2  net                        sockets, listeners, TLS, relay, splice, names
-//! 1  balance  health  http  auth  traffic  crdt        pure decisions
+//! 2  net                        sockets, listeners, TLS, relay, splice, DNS
+//! 1  balance  health  http  auth  traffic  crdt        decision logic without I/O
 //! 0  base                       types that all modules share
 //! ```
 //!
 //! # Use from Rust
 //!
-//! The program is a thin shell around this library. What others may want of it without a node:
+//! The binary is a thin wrapper around this library. These parts can be used without a node:
 //!
-//! - [`Balancer`]: connections that you have accepted, spread over backends with health checks,
-//!   limits per client and retries;
-//! - [`traffic::Limiter`]: a rate limit per client in bounded memory, without runtime or clock;
-//! - [`net::relay()`] and [`net::relay_legs`]: bytes both ways between two sockets, with TLS or
-//!   without, in bulk by `splice(2)`;
-//! - [`net::tls::Terminator`]: TLS with clients, and who they are by their certificates.
+//! - [`Balancer`]: balances connections that you have accepted across backends, with health checks,
+//!   per-client limits and retries;
+//! - [`traffic::Limiter`]: a per-client rate limiter with bounded memory that needs no runtime or
+//!   clock;
+//! - [`net::relay()`] and [`net::relay_legs`]: bidirectional copying between two sockets, with or
+//!   without TLS, using `splice(2)` for bulk data;
+//! - [`net::tls::Terminator`]: TLS termination with client certificate identities.
 //!
-//! `docs/library.md` walks through them, and `examples/balancer.rs` is a whole small program.
-//! Linux only.
+//! `docs/library.md` describes them, and `examples/balancer.rs` is a complete example. Only Linux
+//! is supported.
 
 pub mod base;
 
@@ -68,7 +69,7 @@ pub mod node;
 #[doc(hidden)]
 pub mod cli;
 
-/// So that its code is compiled.
+/// Compiles the examples in `docs/library.md` as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../docs/library.md")]
 struct LibraryPage;

@@ -1,8 +1,8 @@
-//! The command line of tidegate.
+//! The tidegate binary.
 
 use std::process::ExitCode;
 
-/// Short-lived allocations of many connections, spread over the worker threads.
+/// mimalloc suits the many short-lived allocations that connections make across worker threads.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -1,5 +1,4 @@
-//! The commands as they are typed: what they print and how they exit, against a listener that
-//! plays a node's admin side.
+//! Tests the output and exit codes of CLI commands, using a mock admin API.
 
 #[path = "cli/bench.rs"]
 mod bench;
@@ -13,11 +12,12 @@ use std::process::{Child, ChildStdout, Command, Output, Stdio};
 const MEMBERS: &str = r#"{"self":"n1","members":[{"name":"n1","address":"10.0.0.1:9090","state":"alive","self":true,"config_digest":"ab12cd34ef","node_id":"1","boot_id":"2","version":"0.1.0","since_s":61.5}]}
 "#;
 
-/// Answers every request with `status` and `body`; tells the first request it got.
+/// Starts a mock admin API that responds with `status` and `body`, and reports each request on the
+/// returned channel.
 fn node(status: &'static str, body: String) -> (SocketAddr, std::sync::mpsc::Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
-    let (tell, heard) = std::sync::mpsc::channel();
+    let (sender, requests) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         for mut stream in listener.incoming().map_while(Result::ok) {
             let mut request = Vec::new();
@@ -28,24 +28,25 @@ fn node(status: &'static str, body: String) -> (SocketAddr, std::sync::mpsc::Rec
                     _ => break,
                 }
             }
-            // And the body that the head promises.
+            // Read the body as well.
             let text = String::from_utf8_lossy(&request).to_ascii_lowercase();
-            let promised = text.split("content-length: ").nth(1);
-            let promised = promised.and_then(|rest| rest.split("\r\n").next()?.parse().ok());
+            let content_length = text.split("content-length: ").nth(1);
+            let content_length =
+                content_length.and_then(|rest| rest.split("\r\n").next()?.parse().ok());
             let head = text.find("\r\n\r\n").map_or(0, |end| end + 4);
-            while request.len() < head + promised.unwrap_or(0usize) {
+            while request.len() < head + content_length.unwrap_or(0usize) {
                 match stream.read(&mut some) {
                     Ok(read) if read > 0 => request.extend_from_slice(&some[..read]),
                     _ => break,
                 }
             }
-            let _ = tell.send(String::from_utf8(request).unwrap());
+            let _ = sender.send(String::from_utf8(request).unwrap());
             let length = body.len();
             let head = format!("HTTP/1.1 {status}\r\nContent-Length: {length}\r\n\r\n");
             let _ = stream.write_all((head + &body).as_bytes());
         }
     });
-    (address, heard)
+    (address, requests)
 }
 
 fn tidegate(words: &str, address: SocketAddr) -> Command {
@@ -64,8 +65,8 @@ fn text(bytes: &[u8]) -> &str {
 }
 
 #[test]
-fn a_view_is_a_table_or_the_very_json_of_the_node() {
-    let (address, _heard) = node("200 OK", MEMBERS.to_owned());
+fn view_prints_a_table_or_the_raw_json() {
+    let (address, _requests) = node("200 OK", MEMBERS.to_owned());
     let table = run("members", address);
     assert!(table.status.success());
     let want = [
@@ -83,7 +84,7 @@ fn a_view_is_a_table_or_the_very_json_of_the_node() {
 
 #[test]
 fn a_node_of_the_first_release_is_labeled_and_cannot_show_all_nodes() {
-    let (address, _heard) = node("200 OK", r#"{"rules":[]}"#.to_owned());
+    let (address, _requests) = node("200 OK", r#"{"rules":[]}"#.to_owned());
     assert!(text(&run("rules", address).stdout).starts_with("this node only; use --all-nodes"));
     let all = run("rules --all-nodes", address);
     assert_eq!(all.status.code(), Some(1));
@@ -91,26 +92,26 @@ fn a_node_of_the_first_release_is_labeled_and_cannot_show_all_nodes() {
 }
 
 #[test]
-fn limited_clients_are_asked_for_as_the_options_say() {
+fn limits_options_become_query_parameters() {
     let clients = r#"{"clients":[{"limit":"web","counts":"requests","by":"address","client":"203.0.113.7","refused_10s":3,"refused_5m":9,"allowed":5.0,"nodes":{"n2":9}}]}"#;
-    let (address, heard) = node("200 OK", clients.to_owned());
+    let (address, requests) = node("200 OK", clients.to_owned());
     let table = run("limits --clients --rule web/api --client 203.0.113.0/24", address);
     assert!(table.status.success(), "{}", text(&table.stderr));
     assert!(text(&table.stdout).contains("203.0.113.7  address"), "{}", text(&table.stdout));
     let path = "/api/v1/limits/clients?rule=web%2Fapi&client=203.0.113.0%2F24&limit=20&nodes=all";
-    let request = heard.recv().unwrap();
+    let request = requests.recv().unwrap();
     assert!(request.starts_with(&format!("GET {path} ")), "{request}");
     assert!(run("limits --clients --local --top 3", address).status.success());
-    let request = heard.recv().unwrap();
+    let request = requests.recv().unwrap();
     assert!(request.starts_with("GET /api/v1/limits/clients?limit=3 "), "{request}");
 }
 
 #[test]
-fn a_configuration_is_shown_of_a_node_or_of_a_file() {
-    let (address, heard) = node("200 OK", "workers: 2\n".to_owned());
+fn config_show_reads_a_node_or_a_file() {
+    let (address, requests) = node("200 OK", "workers: 2\n".to_owned());
     let shown = run("config show --changed --rule web", address);
     assert_eq!(text(&shown.stdout), "workers: 2\n", "{}", text(&shown.stderr));
-    let request = heard.recv().unwrap();
+    let request = requests.recv().unwrap();
     let path = "/api/v1/config?changed=true&rule=web&format=yaml";
     assert!(request.starts_with(&format!("GET {path} ")), "{request}");
 
@@ -126,38 +127,38 @@ fn a_configuration_is_shown_of_a_node_or_of_a_file() {
 }
 
 #[test]
-fn a_reader_that_has_seen_enough_is_no_fault() {
-    // More than a pipe holds, so that the write meets the closed end.
+fn closed_stdout_is_not_an_error() {
+    // Exceed the pipe buffer, so that the write hits the closed end.
     let body = MEMBERS.trim_end().to_owned() + &" ".repeat(1 << 20) + "\n";
-    let (address, _heard) = node("200 OK", body);
+    let (address, _requests) = node("200 OK", body);
     let mut child = tidegate("members --format json", address)
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
     drop(child.stdout.take());
-    let mut said = String::new();
-    child.stderr.take().unwrap().read_to_string(&mut said).unwrap();
+    let mut printed = String::new();
+    child.stderr.take().unwrap().read_to_string(&mut printed).unwrap();
     assert!(child.wait().unwrap().success());
-    assert_eq!(said, "");
+    assert_eq!(printed, "");
 }
 
 #[test]
 fn the_token_is_read_from_its_file_and_sent() {
-    let (address, heard) = node("202 Accepted", "{\"leaving\":true}\n".to_owned());
+    let (address, requests) = node("202 Accepted", "{\"leaving\":true}\n".to_owned());
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("token");
     std::fs::write(&file, "s3cret\n").unwrap();
     let output = tidegate("leave", address).env("TIDEGATE_TOKEN_FILE", &file).output().unwrap();
     assert!(output.status.success(), "{}", text(&output.stderr));
-    let request = heard.recv().unwrap().to_ascii_lowercase();
+    let request = requests.recv().unwrap().to_ascii_lowercase();
     assert!(request.starts_with("post /api/v1/leave http/1.1\r\n"), "{request}");
     assert!(request.contains("authorization: bearer s3cret\r\n"), "{request}");
     assert!(request.contains(&format!("host: {address}\r\n")), "{request}");
 }
 
 #[test]
-fn an_order_is_sent_as_it_is_typed_and_its_answer_is_said() {
+fn override_commands_send_the_expected_request_and_print_the_result() {
     for (words, path, body) in [
         (
             "ban 203.0.113.7 --for 10m --cut",
@@ -211,20 +212,20 @@ fn an_order_is_sent_as_it_is_typed_and_its_answer_is_said() {
             r#"{"backend":"10.0.0.9:80","rule":"web","weight":3}"#,
         ),
     ] {
-        let (address, heard) = node("200 OK", "{\"done\":\"it is done\"}\n".to_owned());
+        let (address, requests) = node("200 OK", "{\"done\":\"it is done\"}\n".to_owned());
         let output = run(words, address);
         assert!(output.status.success(), "{words}: {}", text(&output.stderr));
         assert_eq!(text(&output.stdout), "it is done\n", "{words}");
-        let request = heard.recv().unwrap();
+        let request = requests.recv().unwrap();
         assert!(request.starts_with(&format!("POST {path} HTTP/1.1\r\n")), "{words}: {request}");
         assert!(request.ends_with(body), "{words}: {request}");
     }
 }
 
 #[test]
-fn an_order_that_is_denied_exits_1_with_the_nodes_words() {
+fn rejected_command_exits_1_with_the_nodes_error() {
     let denied = r#"{"error":"no backend 10.0.0.7:80 here; there are: 10.0.0.8:80 (web)"}"#;
-    let (address, _heard) = node("404 Not Found", denied.to_owned());
+    let (address, _requests) = node("404 Not Found", denied.to_owned());
     let output = run("drain 10.0.0.7:80", address);
     assert_eq!(output.status.code(), Some(1));
     assert!(text(&output.stderr).contains("there are: 10.0.0.8:80 (web)"));
@@ -232,10 +233,10 @@ fn an_order_that_is_denied_exits_1_with_the_nodes_words() {
 }
 
 #[test]
-fn the_last_backend_is_taken_out_only_by_force_where_nobody_can_be_asked() {
+fn removing_the_last_backend_requires_force_without_a_terminal() {
     let denied = r#"{"error":"it is the last","last_of":["web","site/api"]}"#;
     for words in ["drain 10.0.0.7:80", "backend weight 10.0.0.7:80 0"] {
-        let (address, _heard) = node("409 Conflict", denied.to_owned());
+        let (address, _requests) = node("409 Conflict", denied.to_owned());
         let output = run(words, address);
         assert_eq!(output.status.code(), Some(1));
         let expected = "tidegate: 10.0.0.7:80 is the last available backend of web, site/api: without \
@@ -245,32 +246,32 @@ fn the_last_backend_is_taken_out_only_by_force_where_nobody_can_be_asked() {
 }
 
 #[test]
-fn a_node_that_knows_no_last_backend_does_what_it_is_told() {
+fn keep_last_is_omitted_for_nodes_that_reject_it() {
     let unknown = r#"{"error":"unknown field `keep_last`, expected one of `backend`, `rule`"}"#;
-    let (address, heard) = node("400 Bad Request", unknown.to_owned());
+    let (address, requests) = node("400 Bad Request", unknown.to_owned());
     run("drain 10.0.0.7:80", address);
-    assert!(heard.recv().unwrap().contains("keep_last"));
-    assert!(heard.recv().unwrap().ends_with(r#"{"backend":"10.0.0.7:80","rule":null}"#));
+    assert!(requests.recv().unwrap().contains("keep_last"));
+    assert!(requests.recv().unwrap().ends_with(r#"{"backend":"10.0.0.7:80","rule":null}"#));
 }
 
 #[test]
-fn health_exits_as_the_node_feels() {
-    let (ready, _heard) = node("200 OK", r#"{"ready":true,"reasons":[]}"#.to_owned());
-    // A token that cannot be read is no reason: probes never need it.
+fn health_exit_code_reflects_readiness() {
+    let (ready, _requests) = node("200 OK", r#"{"ready":true,"reasons":[]}"#.to_owned());
+    // An unreadable token file does not matter, because probes need no token.
     let health = tidegate("health", ready).env("TIDEGATE_TOKEN_FILE", "/nowhere").output().unwrap();
     assert!(health.status.success(), "{}", text(&health.stderr));
     assert_eq!(text(&health.stdout), "ready\n");
     let body = r#"{"ready":false,"reasons":["draining"]}"#.to_owned();
-    let (draining, _heard) = node("503 Service Unavailable", body);
+    let (draining, _requests) = node("503 Service Unavailable", body);
     let health = run("health", draining);
     assert_eq!(health.status.code(), Some(1));
     assert!(text(&health.stderr).contains("is not ready: draining"));
 }
 
 #[test]
-fn what_cannot_be_done_is_told_with_its_exit_code() {
+fn failures_print_a_message_and_set_the_exit_code() {
     let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    for (words, code, told) in [
+    for (words, code, message) in [
         ("members", 1, "start one with `tidegate run`"),
         ("health", 1, "start one with `tidegate run`"),
         ("status --token-file /nowhere", 1, "cannot read the token file /nowhere"),
@@ -283,41 +284,41 @@ fn what_cannot_be_done_is_told_with_its_exit_code() {
     ] {
         let output = run(words, free);
         assert_eq!(output.status.code(), Some(code), "{words}");
-        let said = text(&output.stderr);
-        assert!(said.contains(told), "{words}: {said}");
+        let printed = text(&output.stderr);
+        assert!(printed.contains(message), "{words}: {printed}");
         assert!(output.stdout.is_empty(), "{words}");
     }
 }
 
 #[test]
-fn keys_are_made_changed_and_never_shown() {
+fn keys_can_be_rotated_and_are_never_printed() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("cluster.keys");
-    let nobody = SocketAddr::from(([127, 0, 0, 1], 1));
+    let no_node = SocketAddr::from(([127, 0, 0, 1], 1));
     let keys = |words: &str| {
         let line = format!("keys {words} --file {}", file.display());
-        let done = run(&line, nobody);
+        let done = run(&line, no_node);
         (done.status.code(), text(&done.stdout).to_owned() + text(&done.stderr))
     };
-    let (code, said) = keys("list");
-    assert!(code == Some(1) && said.contains("cannot be read"), "{said}");
-    let (code, said) = keys("generate");
-    assert!(code == Some(0) && said.contains("key 1 ("), "{said}");
+    let (code, printed) = keys("list");
+    assert!(code == Some(1) && printed.contains("cannot be read"), "{printed}");
+    let (code, printed) = keys("generate");
+    assert!(code == Some(0) && printed.contains("key 1 ("), "{printed}");
     let mode = std::os::unix::fs::PermissionsExt::mode(&file.metadata().unwrap().permissions());
     assert_eq!(mode & 0o777, 0o600);
     let before = std::fs::read_to_string(&file).unwrap();
-    let (code, said) = keys("generate");
-    assert!(code == Some(1) && said.contains("not overwritten"), "{said}");
+    let (code, printed) = keys("generate");
+    assert!(code == Some(1) && printed.contains("not overwritten"), "{printed}");
     assert_eq!(std::fs::read_to_string(&file).unwrap(), before);
 
     assert_eq!(keys("install").0, Some(0));
-    let (code, said) = keys("remove 1");
-    assert!(code == Some(1) && said.contains("seals"), "{said}");
-    let (code, said) = keys("use 9");
-    assert!(code == Some(1) && said.contains("no key 9"), "{said}");
+    let (code, printed) = keys("remove 1");
+    assert!(code == Some(1) && printed.contains("seals"), "{printed}");
+    let (code, printed) = keys("use 9");
+    assert!(code == Some(1) && printed.contains("no key 9"), "{printed}");
     assert_eq!((keys("use 0").0, keys("use").0), (Some(2), Some(2)));
-    let (code, said) = keys("use 2");
-    assert!(code == Some(0) && said.contains("tidegate keys remove 1"), "{said}");
+    let (code, printed) = keys("use 2");
+    assert!(code == Some(0) && printed.contains("tidegate keys remove 1"), "{printed}");
     let (code, listed) = keys("list");
     assert!(code == Some(0) && listed.contains("encrypt and decrypt"), "{listed}");
     assert_eq!(listed.lines().count(), 3);
@@ -330,37 +331,41 @@ fn keys_are_made_changed_and_never_shown() {
     let after = std::fs::read_to_string(&file).unwrap();
     assert_eq!(salt(&after), salt(&before));
 
-    // Another machine takes the new key over from a copy.
+    // Another host imports the new key from a copy of the file.
     let other = dir.path().join("other.keys");
     std::fs::write(&other, &before).unwrap();
     let line = format!("keys install --file {} --from {}", other.display(), file.display());
-    let done = run(&line, nobody);
+    let done = run(&line, no_node);
     assert!(done.status.success() && text(&done.stdout).contains("key 2 ("));
 }
 
 #[test]
-fn a_machine_without_authorities_is_pointed_out_where_they_would_be_asked() {
+fn check_warns_if_backend_tls_needs_a_missing_trust_store() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("lb.yaml");
     let rule = "rules: [{ listen: \"127.0.0.1:80\", backends: [\"app:443\"], backend_tls: {} }]\n";
     std::fs::write(&file, rule).unwrap();
-    let nobody = SocketAddr::from(([127, 0, 0, 1], 1));
-    let check = || tidegate(&format!("check --config {}", file.display()), nobody);
+    let no_node = SocketAddr::from(([127, 0, 0, 1], 1));
+    let check = || tidegate(&format!("check --config {}", file.display()), no_node);
     let done =
         check().env("SSL_CERT_FILE", "/nowhere").env_remove("SSL_CERT_DIR").output().unwrap();
-    let said = text(&done.stdout);
-    assert!(done.status.success(), "{said}");
-    assert!(said.contains("rules[0].backend_tls: this machine has no certificate auth"), "{said}");
-    assert!(said.contains("name one in `ca:`"), "{said}");
-    assert!(said.contains("1 backend; TLS to the backends\n"), "{said}");
+    let printed = text(&done.stdout);
+    assert!(done.status.success(), "{printed}");
+    assert!(
+        printed.contains("rules[0].backend_tls: this machine has no certificate auth"),
+        "{printed}"
+    );
+    assert!(printed.contains("name one in `ca:`"), "{printed}");
+    assert!(printed.contains("1 backend; TLS to the backends\n"), "{printed}");
 }
 
-/// What `tidegate check` of `file` says, and whether it is content, when `input` comes on a pipe; it must end.
+/// Runs `tidegate check` on `file` with `input` on stdin, and returns its success and output.
+/// Panics if it hangs.
 fn checked(file: &str, input: &str) -> (bool, String) {
-    let nobody = SocketAddr::from(([127, 0, 0, 1], 1));
-    let mut check = tidegate("check --config", nobody);
+    let no_node = SocketAddr::from(([127, 0, 0, 1], 1));
+    let mut check = tidegate("check --config", no_node);
     let mut child = check.arg(file).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-    // Dropped with the statement: the pipe ends.
+    // Dropping stdin closes the pipe.
     let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
     let until = std::time::Instant::now() + std::time::Duration::from_secs(20);
     while child.try_wait().unwrap().is_none() {
@@ -375,16 +380,19 @@ fn checked(file: &str, input: &str) -> (bool, String) {
 }
 
 #[test]
-fn what_is_no_file_is_a_fault_and_holds_up_nothing() {
+fn special_files_are_rejected_without_blocking() {
     let dir = tempfile::tempdir().unwrap();
     let fifo = dir.path().join("fifo");
     assert!(Command::new("mkfifo").arg(&fifo).status().unwrap().success());
-    let (fine, said) = checked(fifo.to_str().unwrap(), "");
-    assert!(!fine && said.contains("cannot be read: it is a FIFO, not a regular file"), "{said}");
+    let (valid, printed) = checked(fifo.to_str().unwrap(), "");
+    assert!(
+        !valid && printed.contains("cannot be read: it is a FIFO, not a regular file"),
+        "{printed}"
+    );
 
     let good = "rules: [{ listen: \"127.0.0.1:80\", backends: [\"app:80\"] }]\n";
-    let (fine, said) = checked("/dev/stdin", good);
-    assert!(fine, "a pipe of the shell is read: {said}");
+    let (valid, printed) = checked("/dev/stdin", good);
+    assert!(valid, "a pipe of the shell is read: {printed}");
 
     let bad = "admin: { token_file: fifo }
 cluster: { keys_file: fifo }
@@ -395,8 +403,8 @@ rules:
 ";
     let file = dir.path().join("lb.yaml");
     std::fs::write(&file, bad).unwrap();
-    let (fine, said) = checked(file.to_str().unwrap(), "");
-    assert!(!fine);
+    let (valid, printed) = checked(file.to_str().unwrap(), "");
+    assert!(!valid);
     for (place, kind) in [
         ("admin.token_file", "FIFO"),
         ("cluster.keys_file", "FIFO"),
@@ -406,14 +414,14 @@ rules:
         ("rules[0].tls.client_crl", "FIFO"),
         ("rules[1].backend_tls.pinned_cert", "FIFO"),
     ] {
-        let fault = said.lines().find(|line| line.contains(&format!(" {place}: ")));
+        let fault = printed.lines().find(|line| line.contains(&format!(" {place}: ")));
         let words = format!("it is a {kind}, not a regular file; write the path of a ");
-        assert!(fault.is_some_and(|line| line.contains(&words)), "{place}: {said}");
+        assert!(fault.is_some_and(|line| line.contains(&words)), "{place}: {printed}");
     }
 }
 
 #[test]
-fn all_that_would_stand_open_is_told_at_once() {
+fn all_empty_security_settings_are_reported_together() {
     let dir = tempfile::tempdir().unwrap();
     let made =
         Command::new(env!("CARGO_BIN_EXE_tidegate")).arg("certs").current_dir(dir.path()).output();
@@ -436,9 +444,9 @@ rules:
 ";
     let file = dir.path().join("lb.yaml");
     std::fs::write(&file, text).unwrap();
-    let (fine, said) = checked(file.to_str().unwrap(), "");
-    assert!(!fine);
-    let places: Vec<_> = said.lines().filter_map(|line| line.split(": ").nth(1)).collect();
+    let (valid, printed) = checked(file.to_str().unwrap(), "");
+    assert!(!valid);
+    let places: Vec<_> = printed.lines().filter_map(|line| line.split(": ").nth(1)).collect();
     let open = [
         "admin.token_file",
         "cluster.keys_file",
@@ -449,11 +457,11 @@ rules:
         "rules[1].backend_tls.pinned_cert",
         "rules[2].authorization.rules[0].identity",
     ];
-    assert_eq!(places, open, "{said}");
+    assert_eq!(places, open, "{printed}");
 }
 
 #[test]
-fn certificates_are_made_and_never_overwritten_and_a_configuration_takes_them() {
+fn generated_certificates_are_usable_and_never_overwritten() {
     let dir = tempfile::tempdir().unwrap();
     let certs = |words: &str| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_tidegate"));
@@ -461,22 +469,25 @@ fn certificates_are_made_and_never_overwritten_and_a_configuration_takes_them() 
         let done = command.output().unwrap();
         (done.status.code(), text(&done.stdout).to_owned() + text(&done.stderr))
     };
-    let (code, said) = certs("--clients 2 --server-name localhost db.example.com --days 30");
-    assert_eq!(code, Some(0), "{said}");
+    let (code, printed) = certs("--clients 2 --server-name localhost db.example.com --days 30");
+    assert_eq!(code, Some(0), "{printed}");
     assert!(
-        said.contains("certs/server.crt  server.key  for localhost, db.example.com\n"),
-        "{said}"
+        printed.contains("certs/server.crt  server.key  for localhost, db.example.com\n"),
+        "{printed}"
     );
-    assert!(said.contains("certs/client.b.crt"), "{said}");
-    assert!(!said.contains("client.c"), "{said}");
+    assert!(printed.contains("certs/client.b.crt"), "{printed}");
+    assert!(!printed.contains("client.c"), "{printed}");
     let before = std::fs::read(dir.path().join("certs/ca.key")).unwrap();
-    let (code, said) = certs("");
-    assert!(code == Some(1) && said.contains("nothing was overwritten"), "{said}");
+    let (code, printed) = certs("");
+    assert!(code == Some(1) && printed.contains("nothing was overwritten"), "{printed}");
     assert_eq!(certs("--wrong-ca").0, Some(0));
     assert!(dir.path().join("certs/wrong/client.a.crt").exists());
-    let (code, said) = certs("--client team/7 --client jörg");
-    assert_eq!((code, said.lines().count()), (Some(0), 2), "{said}");
-    assert!(said.contains("certs/team%2F7.crt  team%2F7.key  client certificate\n"), "{said}");
+    let (code, printed) = certs("--client team/7 --client jörg");
+    assert_eq!((code, printed.lines().count()), (Some(0), 2), "{printed}");
+    assert!(
+        printed.contains("certs/team%2F7.crt  team%2F7.key  client certificate\n"),
+        "{printed}"
+    );
     assert!(dir.path().join("certs/jörg.key").exists());
     assert_eq!(std::fs::read(dir.path().join("certs/ca.key")).unwrap(), before);
 
@@ -486,22 +497,25 @@ fn certificates_are_made_and_never_overwritten_and_a_configuration_takes_them() 
     std::fs::write(&file, rule).unwrap();
     let check =
         run(&format!("check --config {}", file.display()), SocketAddr::from(([127, 0, 0, 1], 1)));
-    let said = text(&check.stdout);
-    assert!(said.contains("TLS ends here (1 certificate, clients must show theirs)"), "{said}");
-    assert!(said.contains("0 warnings"), "{said}");
-
-    let (code, said) = certs("--dir bare --clients 0");
-    assert_eq!(code, Some(0), "{said}");
+    let printed = text(&check.stdout);
     assert!(
-        said.contains("tidegate client --certs bare --connect "),
-        "who is there to come as? {said}"
+        printed.contains("TLS ends here (1 certificate, clients must show theirs)"),
+        "{printed}"
+    );
+    assert!(printed.contains("0 warnings"), "{printed}");
+
+    let (code, printed) = certs("--dir bare --clients 0");
+    assert_eq!(code, Some(0), "{printed}");
+    assert!(
+        printed.contains("tidegate client --certs bare --connect "),
+        "who is there to come as? {printed}"
     );
 }
 
-/// A running `tidegate backend-server`, and what it says.
+/// A running `tidegate backend-server` and its output.
 struct Backend {
     child: Child,
-    said: BufReader<ChildStdout>,
+    printed: BufReader<ChildStdout>,
     address: String,
 }
 
@@ -512,12 +526,12 @@ impl Backend {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        let mut said = BufReader::new(child.stdout.take().unwrap());
+        let mut printed = BufReader::new(child.stdout.take().unwrap());
         let mut first = String::new();
-        said.read_line(&mut first).unwrap();
+        printed.read_line(&mut first).unwrap();
         let address = first.trim_start_matches("backend b listening on ");
         let address = address.split(' ').next().unwrap().to_owned();
-        Backend { child, said, address }
+        Backend { child, printed, address }
     }
 }
 
@@ -529,7 +543,7 @@ impl Drop for Backend {
 }
 
 #[test]
-fn a_client_and_a_backend_say_what_passes_between_them_and_the_client_sums_up() {
+fn client_and_backend_print_their_traffic_and_a_summary() {
     let mut backend = Backend::start();
     let words =
         format!("client --plain --id me --connect {} --count 3 --interval 1ms", backend.address);
@@ -537,23 +551,23 @@ fn a_client_and_a_backend_say_what_passes_between_them_and_the_client_sums_up() 
         .args(words.split_whitespace())
         .output()
         .unwrap();
-    let said = text(&output.stdout);
-    assert!(output.status.success(), "{said}{}", text(&output.stderr));
+    let printed = text(&output.stdout);
+    assert!(output.status.success(), "{printed}{}", text(&output.stderr));
     for number in 1..=3 {
         let reply = format!("Reply from upstream b: hello {number} from me\n");
-        assert!(said.contains(&reply), "{said}");
+        assert!(printed.contains(&reply), "{printed}");
     }
-    assert!(said.contains("  sent        3\n  replies     3\n    3 from b\n"), "{said}");
-    assert!(said.contains("  rejected    0\n"), "{said}");
-    let mut told = String::new();
-    while !told.contains("closed after 3 lines") {
-        assert!(backend.said.read_line(&mut told).unwrap() > 0, "{told}");
+    assert!(printed.contains("  sent        3\n  replies     3\n    3 from b\n"), "{printed}");
+    assert!(printed.contains("  rejected    0\n"), "{printed}");
+    let mut message = String::new();
+    while !message.contains("closed after 3 lines") {
+        assert!(backend.printed.read_line(&mut message).unwrap() > 0, "{message}");
     }
-    assert!(told.contains(" sent: hello 2 from me\n"), "{told}");
+    assert!(message.contains(" sent: hello 2 from me\n"), "{message}");
 }
 
 #[test]
-fn a_client_and_a_backend_that_cannot_begin_say_why_with_an_exit_code() {
+fn client_and_backend_report_startup_errors() {
     let taken = Backend::start();
     let dir = tempfile::tempdir().unwrap();
     let listening = format!("backend-server --listen {}", taken.address);
@@ -578,41 +592,44 @@ fn a_client_and_a_backend_that_cannot_begin_say_why_with_an_exit_code() {
             .current_dir(dir.path())
             .output()
             .unwrap();
-        let said = text(&output.stderr);
-        assert_eq!(output.status.code(), Some(code), "{words}: {said}");
-        assert!(said.contains(what), "{words}: {said}");
+        let printed = text(&output.stderr);
+        assert_eq!(output.status.code(), Some(code), "{words}: {printed}");
+        assert!(printed.contains(what), "{words}: {printed}");
     }
 }
 
-/// Runs the command in `dir`, with `input` on its standard input; no node answers it.
-fn typed(words: &str, dir: &std::path::Path, input: &str) -> (Option<i32>, String, String) {
-    let nobody = SocketAddr::from(([127, 0, 0, 1], 1));
-    let mut command = tidegate(words, nobody);
+/// Runs the command in `dir` with `input` on stdin, and with no node at the admin address.
+fn run_in(words: &str, dir: &std::path::Path, input: &str) -> (Option<i32>, String, String) {
+    let no_node = SocketAddr::from(([127, 0, 0, 1], 1));
+    let mut command = tidegate(words, no_node);
     command.current_dir(dir).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
-    // Dropped with the statement: the pipe ends.
+    // Dropping stdin closes the pipe.
     let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
     let output = child.wait_with_output().unwrap();
     (output.status.code(), text(&output.stdout).to_owned(), text(&output.stderr).to_owned())
 }
 
 #[test]
-fn without_a_file_the_way_to_one_is_said_and_that_one_is_good() {
+fn missing_configuration_suggests_init_which_writes_a_valid_one() {
     let dir = tempfile::tempdir().unwrap();
     for words in ["", "run", "-t"] {
-        let (code, said, error) = typed(words, dir.path(), "");
+        let (code, printed, error) = run_in(words, dir.path(), "");
         assert_eq!(code, Some(1));
-        let said = said + &error;
-        let both = said.contains("`tidegate init`") && said.contains("`tidegate demo`");
-        assert!(both && said.lines().count() == 1, "{words}: {said}");
+        let printed = printed + &error;
+        let both = printed.contains("`tidegate init`") && printed.contains("`tidegate demo`");
+        assert!(both && printed.lines().count() == 1, "{words}: {printed}");
     }
-    let (code, said, _) = typed("init --backend 127.0.0.1:1 --http", dir.path(), "");
-    assert!(code == Some(0) && said.ends_with("start the node with: tidegate run lb.yaml\n"), "{said}");
-    let (code, said, _) = typed("-t", dir.path(), "");
-    assert!(code == Some(0) && said.contains("lb.yaml is good"), "{said}");
-    let (code, _, error) = typed("init", dir.path(), "");
+    let (code, printed, _) = run_in("init --backend 127.0.0.1:1 --http", dir.path(), "");
+    assert!(
+        code == Some(0) && printed.ends_with("start the node with: tidegate run lb.yaml\n"),
+        "{printed}"
+    );
+    let (code, printed, _) = run_in("-t", dir.path(), "");
+    assert!(code == Some(0) && printed.contains("lb.yaml is good"), "{printed}");
+    let (code, _, error) = run_in("init", dir.path(), "");
     assert!(code == Some(1) && error.contains("use `--force` to replace it"), "{error}");
-    let (code, _, error) = typed("init a.yaml --keys b", dir.path(), "");
+    let (code, _, error) = run_in("init a.yaml --keys b", dir.path(), "");
     assert!(code == Some(2) && error.contains("add `--cluster` or `--join HOST`"), "{error}");
 }
 
@@ -620,8 +637,8 @@ fn without_a_file_the_way_to_one_is_said_and_that_one_is_good() {
 fn a_syslog_url_is_explained_although_its_directory_is_missing() {
     let dir = tempfile::tempdir().unwrap();
     let file = "access_log: udp://logs:514\nrules: [{ listen: 1, backends: [\"a:1\"] }]";
-    let (code, said, _) = typed("check -", dir.path(), file);
-    assert!(code == Some(1) && said.contains("not a supported log destination"), "{said}");
+    let (code, printed, _) = run_in("check -", dir.path(), file);
+    assert!(code == Some(1) && printed.contains("not a supported log destination"), "{printed}");
 }
 
 #[test]
@@ -631,7 +648,7 @@ fn a_password_in_an_access_log_url_is_not_printed() {
         "access_log: https://app:sesame@logs/v1/push\nrules: [{ listen: 1, backends: [\"a:1\"] }]";
     std::fs::write(dir.path().join("lb.yaml"), file).unwrap();
     for command in ["check lb.yaml", "run lb.yaml"] {
-        let (code, stdout, stderr) = typed(command, dir.path(), "");
+        let (code, stdout, stderr) = run_in(command, dir.path(), "");
         let output = stdout + &stderr;
         assert_eq!(code, Some(1), "{command}: {output}");
         assert!(output.contains("***@logs") && !output.contains("sesame"), "{command}: {output}");
@@ -639,39 +656,39 @@ fn a_password_in_an_access_log_url_is_not_printed() {
 }
 
 #[test]
-fn a_first_file_may_be_printed_and_an_url_is_answered_by_what_to_type() {
+fn init_can_print_to_stdout_and_explains_url_arguments() {
     let dir = tempfile::tempdir().unwrap();
-    let (code, file, error) = typed("init - --backend 127.0.0.1:1", dir.path(), "");
+    let (code, file, error) = run_in("init - --backend 127.0.0.1:1", dir.path(), "");
     assert!(code == Some(0) && error.is_empty(), "{error}");
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "it has written a file");
-    let (code, said, _) = typed("check -", dir.path(), &file);
-    assert!(code == Some(0), "{said}\n{file}");
-    for (words, ours) in [
+    let (code, printed, _) = run_in("check -", dir.path(), &file);
+    assert!(code == Some(0), "{printed}\n{file}");
+    for (words, hint) in [
         ("init --backend http://10.0.0.1:8080/", "is a URL; write `10.0.0.1:8080`"),
         ("init --join http://lb1:9900", "not a URL; use `lb1`"),
     ] {
-        let (code, _, error) = typed(words, dir.path(), "");
-        assert!(code == Some(2) && error.contains(ours), "{error}");
+        let (code, _, error) = run_in(words, dir.path(), "");
+        assert!(code == Some(2) && error.contains(hint), "{error}");
     }
 }
 
 #[test]
-fn who_cannot_be_joined_is_named_and_the_file_written_all_the_same() {
+fn init_warns_about_unreachable_members_and_still_writes_the_file() {
     let dir = tempfile::tempdir().unwrap();
     let there = TcpListener::bind("127.0.0.1:0").unwrap();
     let there = there.local_addr().unwrap();
-    // Nobody listens on a port that is only held.
+    // The port is reserved but has no listener.
     let held = ports::free_port([127, 0, 0, 1].into());
     let words = format!("init --join {there} --join 127.0.0.1:{held}");
-    let (code, said, error) = typed(&words, dir.path(), "");
-    assert!(code == Some(0) && said.contains("wrote lb.yaml"), "{said}{error}");
+    let (code, printed, error) = run_in(&words, dir.path(), "");
+    assert!(code == Some(0) && printed.contains("wrote lb.yaml"), "{printed}{error}");
     let want = format!("warning: cluster member 127.0.0.1:{held} is unreachable: cannot connect");
     assert!(error.contains(&want) && error.lines().count() == 1, "{error}");
     assert!(dir.path().join("lb.yaml").exists());
 }
 
 #[test]
-fn backends_may_be_those_of_one_rule() {
+fn backends_can_be_filtered_by_rule() {
     let backend = |rule: &str, port| {
         format!(
             r#"{{"rule":"{rule}","address":"10.0.0.1:{port}","name":"10.0.0.1:{port}","state":"up","weight":1,"backup":false,
@@ -680,7 +697,7 @@ fn backends_may_be_those_of_one_rule() {
     };
     let all = [backend("web", 1), backend("web/api", 2), backend("webs", 3)].join(",");
     let rules = r#""rules":[]"#;
-    let (address, _heard) = node("200 OK", format!("{{\"backends\":[{all}],{rules}}}"));
+    let (address, _requests) = node("200 OK", format!("{{\"backends\":[{all}],{rules}}}"));
     for (rule, ports) in [("web", vec![1, 2]), ("web/api", vec![2]), ("webs", vec![3])] {
         let table = run(&format!("backends --rule {rule}"), address);
         assert!(table.status.success(), "{}", text(&table.stderr));
@@ -693,52 +710,52 @@ fn backends_may_be_those_of_one_rule() {
         (&json["backends"][0]["later"], json["backends"].as_array().unwrap().len()),
         (&1.into(), 1)
     );
-    let (other, _heard) = node("200 OK", "[1]".to_owned());
+    let (other, _requests) = node("200 OK", "[1]".to_owned());
     let refused = run("backends --rule web", other);
     assert_eq!(refused.status.code(), Some(1), "{}", text(&refused.stderr));
     assert!(!text(&refused.stderr).contains("panicked"), "{}", text(&refused.stderr));
 }
 
 #[test]
-fn standard_input_is_a_configuration_whose_paths_begin_in_the_working_directory() {
+fn configuration_from_stdin_resolves_paths_against_the_working_directory() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("token"), "secret").unwrap();
     let good = "admin: { token_file: ./token }
 rules: [{ listen: \"127.0.0.1:80\", backends: [\"app:80\"] }]\n";
     for words in ["check -", "check -c -", "-t -c -", "-t -f -"] {
-        let (code, said, error) = typed(words, dir.path(), good);
-        assert!(code == Some(0) && said.contains("standard input is good"), "{said}{error}");
+        let (code, printed, error) = run_in(words, dir.path(), good);
+        assert!(code == Some(0) && printed.contains("standard input is good"), "{printed}{error}");
     }
-    // As bash has `<(…)`.
-    let (code, said, error) = typed("check /dev/stdin", dir.path(), good);
-    assert!(code == Some(0) && said.contains("/dev/stdin is good"), "{said}{error}");
-    let (code, said, _) = typed("check -", dir.path(), "rules: 1\n");
-    assert!(code == Some(1) && said.starts_with("standard input:1:8: rules"), "{said}");
+    // Like process substitution (`<(…)`) in bash.
+    let (code, printed, error) = run_in("check /dev/stdin", dir.path(), good);
+    assert!(code == Some(0) && printed.contains("/dev/stdin is good"), "{printed}{error}");
+    let (code, printed, _) = run_in("check -", dir.path(), "rules: 1\n");
+    assert!(code == Some(1) && printed.starts_with("standard input:1:8: rules"), "{printed}");
 }
 
 #[test]
-fn a_command_of_others_is_one_line_that_names_ours() {
+fn commands_of_other_proxies_get_a_one_line_hint() {
     let dir = tempfile::tempdir().unwrap();
-    for (words, ours) in [
+    for (words, hint) in [
         ("restart", "systemctl restart tidegate"),
         ("validate --config a.yaml", "tidegate check FILE"),
         ("config check a.yaml", "tidegate check FILE"),
         ("backend list", "tidegate backends"),
         ("-s reload", "tidegate reload"),
     ] {
-        let (code, said, error) = typed(words, dir.path(), "");
-        assert_eq!((code, &*said, error.lines().count()), (Some(2), "", 1), "{error}");
-        assert!(error.contains(ours), "{error}");
+        let (code, printed, error) = run_in(words, dir.path(), "");
+        assert_eq!((code, &*printed, error.lines().count()), (Some(2), "", 1), "{error}");
+        assert!(error.contains(hint), "{error}");
     }
 }
 
 #[test]
-fn the_doctor_looks_at_the_machine_without_a_node_and_exits_by_what_it_finds() {
+fn doctor_works_without_a_node_and_exits_1_on_findings() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("a.yaml"), "rules: 1\n").unwrap();
-    let (code, said, error) = typed("doctor -c a.yaml --format json", dir.path(), "");
-    let report: serde_json::Value = serde_json::from_str(&said).unwrap();
-    assert_eq!((code, &report["ok"]), (Some(1), &false.into()), "{said}{error}");
+    let (code, printed, error) = run_in("doctor -c a.yaml --format json", dir.path(), "");
+    let report: serde_json::Value = serde_json::from_str(&printed).unwrap();
+    assert_eq!((code, &report["ok"]), (Some(1), &false.into()), "{printed}{error}");
     let finding = &report["findings"][0];
     assert_eq!(finding["check"], "configuration");
     assert_eq!(finding["command"], "tidegate check a.yaml");
@@ -746,9 +763,9 @@ fn the_doctor_looks_at_the_machine_without_a_node_and_exits_by_what_it_finds() {
     let no_node = |one: &serde_json::Value| {
         one["check"] == "ready" && one["why"].as_str().unwrap().starts_with("no node answers at")
     };
-    assert!(skipped.iter().any(no_node), "{said}");
+    assert!(skipped.iter().any(no_node), "{printed}");
 
-    let (code, said, _) = typed("doctor -c a.yaml", dir.path(), "");
+    let (code, printed, _) = run_in("doctor -c a.yaml", dir.path(), "");
     assert_eq!(code, Some(1));
-    assert!(said.contains("\n  $ tidegate check a.yaml\n"), "{said}");
+    assert!(printed.contains("\n  $ tidegate check a.yaml\n"), "{printed}");
 }

@@ -17,9 +17,9 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use tidegate::cli::certs::{self, CertsOptions};
 use tidegate::config::effective::{ShowOptions, show};
 use tidegate::config::{Loaded, load, parse};
-use tidegate::cli::certs::{self, CertsOptions};
 
 use pages::{all_pages, blocks, examples};
 

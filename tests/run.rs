@@ -609,8 +609,7 @@ fn a_check_finds_an_access_log_that_no_start_could_open() {
     };
     let logs = dir.path().join("logs");
     let absent = format!("{0} does not exist; create it with `mkdir -p {0}`", logs.display());
-    for (log, expected) in
-        [("logs/access.log", &*absent), (".", "is a directory; specify a file")]
+    for (log, expected) in [("logs/access.log", &*absent), (".", "is a directory; specify a file")]
     {
         let (code, told) = said("check", log);
         assert!(code == Some(1) && told.contains(expected), "{told}");

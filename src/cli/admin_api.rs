@@ -1,20 +1,20 @@
-//! Commands that ask a running node, by its admin listener.
+//! Shared arguments and helpers for commands that call a node's admin API.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use clap::{Args, ValueEnum};
-use serde::de::DeserializeOwned;
 use crate::admin::client::DEFAULT_URL;
 use crate::admin::tables::Width;
 use crate::admin::{Client, Target, TargetError, tables};
 use crate::base::file::{open_typed, read_text};
 use crate::base::parse_duration;
 use crate::net::tls::{Roots, Trust};
+use clap::{Args, ValueEnum};
+use serde::de::DeserializeOwned;
 
-use super::console::{Fault, block_on, failed, print, terminal_width};
+use super::console::{CliError, block_on, failed, print, terminal_width};
 
-/// A container's health check must be done before its own timeout, often 3 s.
+/// Shorter than the timeout of a container health check, which is often 3 s.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Args, Clone, Debug)]
@@ -65,26 +65,26 @@ pub(super) fn view<T: DeserializeOwned>(
     args: &ViewArgs,
     path: &str,
     table: impl Fn(&T, Width) -> String,
-) -> Result<(), Fault> {
-    view_found(args, path, table, async |_, _| Ok(()))
+) -> Result<(), CliError> {
+    view_checked(args, path, table, async |_, _| Ok(()))
 }
 
-/// As [`view`], when `found` has nothing against what came.
-pub(super) fn view_found<T: DeserializeOwned>(
+/// Like [`view`], but runs `found` on the response first and prints nothing if it fails.
+pub(super) fn view_checked<T: DeserializeOwned>(
     args: &ViewArgs,
     path: &str,
     table: impl Fn(&T, Width) -> String,
-    found: impl AsyncFn(&Client, &T) -> Result<(), Fault>,
-) -> Result<(), Fault> {
+    found: impl AsyncFn(&Client, &T) -> Result<(), CliError>,
+) -> Result<(), CliError> {
     let client = client(&args.node)?;
-    let (json, shape) = block_on(async {
-        let (json, shape) = client.view::<T>(path).await.map_err(failed)?;
-        found(&client, &shape).await.map(|()| (json, shape))
+    let (json, parsed) = block_on(async {
+        let (json, parsed) = client.view::<T>(path).await.map_err(failed)?;
+        found(&client, &parsed).await.map(|()| (json, parsed))
     })??;
-    print(&if args.format == Format::Json { json } else { table(&shape, terminal_width()) })
+    print(&if args.format == Format::Json { json } else { table(&parsed, terminal_width()) })
 }
 
-/// `path` with the parameters that have a value.
+/// Appends the parameters that have a value to `path`, percent-encoded.
 pub(super) fn with_query(path: &str, parameters: &[(&str, Option<&str>)]) -> String {
     let encoded = |byte: u8| match byte {
         b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' => {
@@ -94,13 +94,13 @@ pub(super) fn with_query(path: &str, parameters: &[(&str, Option<&str>)]) -> Str
     };
     let given = parameters.iter().filter_map(|(name, value)| Some((name, (*value)?)));
     let given = given.enumerate().map(|(at, (name, value))| {
-        let sign = if at == 0 { '?' } else { '&' };
-        format!("{sign}{name}={}", value.bytes().map(encoded).collect::<String>())
+        let separator = if at == 0 { '?' } else { '&' };
+        format!("{separator}{name}={}", value.bytes().map(encoded).collect::<String>())
     });
     path.to_owned() + &given.collect::<String>()
 }
 
-pub(super) fn health(args: &AdminArgs) -> Result<(), Fault> {
+pub(super) fn health(args: &AdminArgs) -> Result<(), CliError> {
     // Probes need no token, so none is read.
     let client = Client::new(target(args)?, None).with_trust(trust(args)?);
     let client = client.with_timeout(HEALTH_TIMEOUT);
@@ -108,44 +108,44 @@ pub(super) fn health(args: &AdminArgs) -> Result<(), Fault> {
     print("ready\n")
 }
 
-pub(super) fn reload(args: &NodeArgs) -> Result<(), Fault> {
+pub(super) fn reload(args: &NodeArgs) -> Result<(), CliError> {
     let config = block_on(client(args)?.reload())?.map_err(failed)?;
     if config.ok {
         return print(&tables::reloaded(&config));
     }
     let faults = config.error.unwrap_or_default();
-    Err(Fault::Failed(format!(
+    Err(CliError::Failed(format!(
         "the configuration was rejected; the previous configuration stays active:\n{faults}"
     )))
 }
 
-pub(super) fn leave(args: &NodeArgs) -> Result<(), Fault> {
+pub(super) fn leave(args: &NodeArgs) -> Result<(), CliError> {
     let client = client(args)?;
     block_on(client.leave())?.map_err(failed)?;
     print("graceful shutdown started: the node will drain, leave its cluster and exit\n")
 }
 
-pub(super) fn client(args: &NodeArgs) -> Result<Client, Fault> {
+pub(super) fn client(args: &NodeArgs) -> Result<Client, CliError> {
     let target = target(&args.at)?;
     let file = args.token_file.clone().or_else(|| from_env("TIDEGATE_TOKEN_FILE").map(Into::into));
     let token = file.map(|file| token(&file)).transpose()?;
     Ok(Client::new(target, token).with_trust(trust(&args.at)?))
 }
 
-/// By what the node's certificate is believed.
-fn trust(args: &AdminArgs) -> Result<Trust, Fault> {
+/// The trust roots for the admin API's certificate.
+fn trust(args: &AdminArgs) -> Result<Trust, CliError> {
     let file = args.admin_ca.clone().or_else(|| from_env("TIDEGATE_ADMIN_CA").map(Into::into));
     let roots = file.map(Roots::read).transpose().map_err(failed)?;
     Ok(roots.map_or(Trust::System, |roots| Trust::Roots(roots.into())))
 }
 
-/// The node's admin listener: by option, else by environment, else the default.
-fn target(args: &AdminArgs) -> Result<Target, Fault> {
+/// The admin API's URL, from `--admin`, the environment or the default, in that order.
+fn target(args: &AdminArgs) -> Result<Target, CliError> {
     match (&args.admin, from_env("TIDEGATE_ADMIN")) {
         (Some(target), _) => Ok(target.clone()),
         (None, Some(text)) => text
             .parse()
-            .map_err(|error: TargetError| Fault::Usage(format!("TIDEGATE_ADMIN: {error}"))),
+            .map_err(|error: TargetError| CliError::Usage(format!("TIDEGATE_ADMIN: {error}"))),
         (None, None) => DEFAULT_URL.parse().map_err(failed),
     }
 }
@@ -154,18 +154,18 @@ fn from_env(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-fn token(file: &Path) -> Result<String, Fault> {
+fn token(file: &Path) -> Result<String, CliError> {
     let text = open_typed(file).and_then(|file| read_text(file, 4096)).map_err(|error| {
-        Fault::Failed(format!("cannot read the token file {}: {error}", file.display()))
+        CliError::Failed(format!("cannot read the token file {}: {error}", file.display()))
     })?;
     let token = text.trim();
     if token.is_empty() {
-        return Err(Fault::Failed(format!("the token file {} is empty", file.display())));
+        return Err(CliError::Failed(format!("the token file {} is empty", file.display())));
     }
     Ok(token.to_owned())
 }
 
-/// A duration on the command line.
+/// Parses a duration argument.
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
     parse_duration(text).map_err(|error| format!("it {error}; {}", error.remedy()))
 }
@@ -175,13 +175,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_that_is_none_is_answered_by_one_that_is() {
+    fn invalid_duration_error_shows_an_example() {
         assert_eq!(duration("24h"), Ok(Duration::from_secs(86_400)));
         assert!(duration("yesterday").unwrap_err().contains("for example `3s`"));
     }
 
     #[test]
-    fn a_query_has_what_is_given() {
+    fn query_encodes_values_and_omits_absent_parameters() {
         let query = with_query("/a", &[("b", None), ("c", Some("d/e f")), ("g", Some("ä"))]);
         assert_eq!(query, "/a?c=d%2Fe%20f&g=%C3%A4");
         assert_eq!(with_query("/a", &[("b", None)]), "/a");

@@ -2,15 +2,15 @@
 
 use std::collections::HashSet;
 
+use crate::admin::api_types::{FromNodes, Members, NodeMissing};
+use crate::admin::tables::Width;
 use clap::Args;
 use serde::Deserialize as _;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use crate::admin::api_types::{FromNodes, Members, NodeMissing};
-use crate::admin::tables::Width;
 
-use super::console::{Fault, block_on, failed, print, terminal_width};
 use super::admin_api::{Format, ViewArgs, client, view};
+use super::console::{CliError, block_on, failed, print, terminal_width};
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct NodeScopeArgs {
@@ -27,7 +27,7 @@ pub(super) fn show<T: DeserializeOwned>(
     path: &str,
     single_node: impl Fn(&T, Width) -> String,
     all_nodes: impl Fn(&FromNodes<T>, Width) -> String,
-) -> Result<(), Fault> {
+) -> Result<(), CliError> {
     if !args.all_nodes {
         return view(&args.view, path, single_node);
     }
@@ -55,9 +55,9 @@ pub(super) fn show<T: DeserializeOwned>(
 
 /// The API leaves out failed members, but they may be partitioned and still serving traffic.
 fn add_failed_members<T>(all: &mut FromNodes<T>, members: Members) {
-    let responded = all.nodes.iter().map(|one| one.node.clone());
+    let responded = all.nodes.iter().map(|entry| entry.node.clone());
     let mut listed: HashSet<String> =
-        responded.chain(all.missing.iter().map(|one| one.node.clone())).collect();
+        responded.chain(all.missing.iter().map(|entry| entry.node.clone())).collect();
     for member in members.members {
         if member.state == "failed" && listed.insert(member.name.clone()) {
             all.missing.push(NodeMissing { node: member.name, why: "has failed".to_owned() });

@@ -1,14 +1,14 @@
-//! `tidegate backends`: all, or those of a rule.
+//! `tidegate backends`: lists all backends, or the backends of one rule.
 
-use clap::Args;
-use serde_json::Value;
 use crate::admin::api_types::Backends;
 use crate::admin::limited_clients::is_limit_of;
 use crate::admin::tables;
+use clap::Args;
+use serde_json::Value;
 
-use super::console::{Fault, block_on, failed, print, terminal_width};
-use super::names::Names;
 use super::admin_api::{Format, ViewArgs, client, view};
+use super::console::{CliError, block_on, failed, print, terminal_width};
+use super::names::Names;
 
 const PATH: &str = "/api/v1/backends";
 
@@ -21,21 +21,21 @@ pub(super) struct BackendsArgs {
     rule: Option<String>,
 }
 
-pub(super) fn backends(args: &BackendsArgs) -> Result<(), Fault> {
+pub(super) fn backends(args: &BackendsArgs) -> Result<(), CliError> {
     let Some(rule) = &args.rule else { return view(&args.view, PATH, tables::backends) };
     let client = client(&args.view.node)?;
-    let is_meant = |name: &str| is_limit_of(name, rule);
+    let matches_rule = |name: &str| is_limit_of(name, rule);
     let (json, mut all) = block_on(client.view::<Backends>(PATH))?.map_err(failed)?;
-    all.backends.retain(|of| is_meant(&of.rule));
+    all.backends.retain(|backend| matches_rule(&backend.rule));
     if all.backends.is_empty() {
         block_on(Names { client: &client, local: false }.check_rule(rule, true))??;
     }
     print(&match args.view.format {
         Format::Json => {
-            // A program gets all that the node says of those that stay.
+            // Filter the raw JSON, to keep fields that this version does not know.
             let mut all: Value = serde_json::from_str(&json).map_err(failed)?;
             if let Some(backends) = all.get_mut("backends").and_then(Value::as_array_mut) {
-                backends.retain(|of| of["rule"].as_str().is_some_and(is_meant));
+                backends.retain(|backend| backend["rule"].as_str().is_some_and(matches_rule));
             }
             format!("{all}\n")
         }

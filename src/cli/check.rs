@@ -1,25 +1,25 @@
-//! `tidegate check`: every fault of a file at once, or what it would do.
+//! `tidegate check`: prints every error in a configuration, or a summary if it is valid.
 
 use std::fs;
 use std::io::{ErrorKind, Write};
 use std::path::{Path, absolute};
 use std::process::ExitCode;
 
-use super::user::take_rights;
+use super::user::switch_to_user;
 use crate::base::redact::redact_path;
 use crate::config::{self, Plan};
 use crate::net::may_write;
 use crate::node::print_failure;
 use crate::proxy::AccessLogOutput;
 
-/// Made by systemd for the unit of the package, before its node starts.
-const UNIT_LOGS: &str = "/var/log/tidegate";
+/// systemd creates this directory before it starts the packaged service.
+const SYSTEMD_LOG_DIR: &str = "/var/log/tidegate";
 
-/// Reads the file at `path` and prints the result on stdout; by the rights of `user`, if one is
-/// named. Exit codes: 0 when it is good, 1 when not.
+/// Validates the configuration at `path`, as `user` if given, and prints the result to stdout.
+/// Exits 0 if it is valid and 1 otherwise.
 pub(super) fn check(path: &Path, user: Option<&str>) -> ExitCode {
     if let Some(name) = user
-        && let Err(why) = take_rights(name)
+        && let Err(why) = switch_to_user(name)
     {
         return print_failure(&why);
     }
@@ -34,25 +34,26 @@ pub(super) fn check(path: &Path, user: Option<&str>) -> ExitCode {
                 for warning in &loaded.warnings {
                     let _ = writeln!(out, "warning: {}", warning.in_file(&file));
                 }
-                for what in unwritable {
-                    let _ = writeln!(out, "{file}: {what}");
+                for message in unwritable {
+                    let _ = writeln!(out, "{file}: {message}");
                 }
                 return ExitCode::FAILURE;
             }
             let _ = writeln!(out, "{}", config::summary(&loaded, &file));
             ExitCode::SUCCESS
         }
-        Err(faults) => {
-            let _ = writeln!(out, "{faults}");
+        Err(errors) => {
+            let _ = writeln!(out, "{errors}");
             ExitCode::FAILURE
         }
     }
 }
 
-/// What the node writes and cannot, with the remedy; by the rights of this process where it has taken
-/// those of `user`. Of a directory that the node or its unit makes, it says nothing.
+/// Returns an error message for each path that the node could not write. Permissions are checked
+/// only if the process has switched to `user`. Directories that the node or systemd creates may be
+/// absent.
 pub(super) fn unwritable(plan: &Plan, user: Option<&str>) -> Vec<String> {
-    let closed = |key: &str, path: &Path, at: &Path| {
+    let permission_error = |key: &str, path: &Path, at: &Path| {
         let user = user.filter(|_| at.exists() && !may_write(at))?;
         let (path, at) = (redact_path(path), redact_path(at));
         Some(format!("{key}: `{user}` cannot write {path}; run `chown {user} {at}`"))
@@ -64,23 +65,25 @@ pub(super) fn unwritable(plan: &Plan, user: Option<&str>) -> Vec<String> {
     let log = log.and_then(|log| {
         let dir = log.parent()?;
         let at = if log.exists() { &log } else { dir };
-        homeless(&log, dir).or_else(|| closed("access_log.output", &log, at))
+        log_path_error(&log, dir).or_else(|| permission_error("access_log.output", &log, at))
     });
     let state = plan.cluster.as_ref().and_then(|cluster| cluster.state_dir.as_ref());
-    let state = state.and_then(|state| closed("cluster.state_dir", state, state));
+    let state = state.and_then(|state| permission_error("cluster.state_dir", state, state));
     log.into_iter().chain(state).collect()
 }
 
-/// Why nobody, whatever the rights, could open the access log `log` in `dir`.
-fn homeless(log: &Path, dir: &Path) -> Option<String> {
+/// Returns why no user could open the access log `log` in `dir`.
+fn log_path_error(log: &Path, dir: &Path) -> Option<String> {
     if log.is_dir() {
         let log = redact_path(log);
         return Some(format!("access_log.output: {log} is a directory; specify a file"));
     }
     let missing = match fs::metadata(dir) {
-        Ok(there) => !there.is_dir(),
+        Ok(metadata) => !metadata.is_dir(),
         Err(error) => error.kind() != ErrorKind::PermissionDenied,
     };
-    let dir = redact_path(Some(dir).filter(|dir| missing && *dir != Path::new(UNIT_LOGS))?);
-    Some(format!("access_log.output: directory {dir} does not exist; create it with `mkdir -p {dir}`"))
+    let dir = redact_path(Some(dir).filter(|dir| missing && *dir != Path::new(SYSTEMD_LOG_DIR))?);
+    Some(format!(
+        "access_log.output: directory {dir} does not exist; create it with `mkdir -p {dir}`"
+    ))
 }

@@ -1,4 +1,4 @@
-//! Commands on a configuration's file.
+//! Arguments of the commands that read a configuration file.
 
 use std::path::PathBuf;
 
@@ -12,11 +12,11 @@ pub(super) struct ConfigArgs {
     pub(super) config: PathBuf,
 }
 
-/// The file by its option, or alone.
+/// A configuration path, given as `--config FILE` or as a positional argument.
 #[derive(Args, Clone, Debug)]
 pub(super) struct FileArgs {
     #[command(flatten)]
-    pub(super) named: ConfigArgs,
+    pub(super) option: ConfigArgs,
     /// Read the configuration from FILE, like `--config`
     #[arg(value_name = "FILE", conflicts_with = "config")]
     pub(super) file: Option<PathBuf>,
@@ -24,14 +24,14 @@ pub(super) struct FileArgs {
 
 impl FileArgs {
     pub(super) fn path(self) -> PathBuf {
-        self.file.unwrap_or(self.named.config)
+        self.file.unwrap_or(self.option.config)
     }
 }
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct RunArgs {
     #[command(flatten)]
-    pub(super) at: FileArgs,
+    pub(super) path_args: FileArgs,
     /// Save each valid configuration and the files it references in this directory, and fall back
     /// to that copy if the configuration is invalid at startup
     #[arg(long, value_name = "DIRECTORY")]
@@ -41,7 +41,7 @@ pub(super) struct RunArgs {
 #[derive(Args, Clone, Debug)]
 pub(super) struct CheckArgs {
     #[command(flatten)]
-    pub(super) at: FileArgs,
+    pub(super) path_args: FileArgs,
     /// Check file access with this user's permissions (requires root)
     #[arg(long = "as", value_name = "USER")]
     pub(super) user: Option<String>,

@@ -1,16 +1,16 @@
-//! `tidegate connections`: who is connected to what, and ending that.
+//! `tidegate connections`: lists and closes open connections.
 
 use std::io::{self, IsTerminal};
 
-use clap::{Args, Subcommand, ValueEnum};
 use crate::admin::api_types::{FromNodes, NodeAnswer};
 use crate::admin::connections::{ConnectionFilter, ConnectionQuery, Connections};
 use crate::admin::{Client, tables};
 use crate::proxy::ConnectionOrder;
+use clap::{Args, Subcommand, ValueEnum};
 
-use super::console::{Fault, block_on, confirmed, failed, print};
+use super::admin_api::{NodeArgs, ViewArgs, client, view_checked};
+use super::console::{CliError, block_on, confirmed, failed, print};
 use super::names::Names;
-use super::admin_api::{NodeArgs, ViewArgs, client, view_found};
 
 #[derive(Args, Clone, Debug)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -18,7 +18,7 @@ pub(super) struct ConnectionsArgs {
     #[command(subcommand)]
     command: Option<ConnectionsCommand>,
     #[command(flatten)]
-    which: FilterArgs,
+    selection: FilterArgs,
     /// Sort connections by this value
     #[arg(long, value_enum, default_value_t = Sort::Bytes)]
     sort: Sort,
@@ -41,7 +41,7 @@ struct KillArgs {
     /// Close the connection with this ID
     id: Option<String>,
     #[command(flatten)]
-    which: FilterArgs,
+    selection: FilterArgs,
     /// Skip the confirmation when every open connection matches
     #[arg(long)]
     force: bool,
@@ -81,14 +81,14 @@ impl FilterArgs {
         ConnectionFilter { id: id.map(str::to_owned), client, backend, rule }
     }
 
-    /// Where nothing was found: whether there is what was named.
-    async fn check_names(&self, client: &Client, found: u64) -> Result<(), Fault> {
+    /// If nothing was found, checks that the rule and backend in the filter exist.
+    async fn check_names(&self, client: &Client, found: u64) -> Result<(), CliError> {
         let names = Names { client, local: self.local };
         if let (Some(rule), 0) = (&self.rule, found) {
             names.check_rule(rule, false).await?;
         }
         if let (Some(backend), 0) = (&self.backend, found) {
-            names.remark_backend(backend).await?;
+            names.warn_unknown_backend(backend).await?;
         }
         Ok(())
     }
@@ -107,16 +107,16 @@ impl Sort {
     }
 }
 
-pub(super) fn run(args: &ConnectionsArgs) -> Result<(), Fault> {
+pub(super) fn run(args: &ConnectionsArgs) -> Result<(), CliError> {
     if let Some(ConnectionsCommand::Kill(args)) = &args.command {
         return kill(args);
     }
-    let filter = args.which.filter(None);
+    let filter = args.selection.filter(None);
     let query = ConnectionQuery { filter, sort: args.sort.order(), limit: args.limit.into() };
-    let uri = query.uri(!args.which.local);
-    let which = &args.which;
-    match which.local {
-        true => view_found(
+    let uri = query.uri(!args.selection.local);
+    let selection = &args.selection;
+    match selection.local {
+        true => view_checked(
             &args.view,
             &uri,
             |own: &Connections, width| {
@@ -124,59 +124,60 @@ pub(super) fn run(args: &ConnectionsArgs) -> Result<(), Fault> {
                 let all = FromNodes { nodes: vec![own], missing: Vec::new() };
                 tables::connections(&all, &query, width)
             },
-            async |client, own| which.check_names(client, own.total).await,
+            async |client, own| selection.check_names(client, own.total).await,
         ),
-        false => view_found(
+        false => view_checked(
             &args.view,
             &uri,
             |all: &FromNodes<Connections>, width| tables::connections(all, &query, width),
             async |client, all| {
                 let total = all.nodes.iter().map(|node| node.answer.total).sum();
-                which.check_names(client, total).await
+                selection.check_names(client, total).await
             },
         ),
     }
 }
 
-fn kill(args: &KillArgs) -> Result<(), Fault> {
-    let filter = args.which.filter(args.id.as_deref());
+fn kill(args: &KillArgs) -> Result<(), CliError> {
+    let filter = args.selection.filter(args.id.as_deref());
     if filter == ConnectionFilter::default() {
-        let what = "specify which connections to close: an ID, `--client`, `--backend` or `--rule`";
-        return Err(Fault::Usage(what.to_owned()));
+        let message =
+            "specify which connections to close: an ID, `--client`, `--backend` or `--rule`";
+        return Err(CliError::Usage(message.to_owned()));
     }
-    let (client, everywhere) = (client(&args.node)?, !args.which.local);
+    let (client, all_nodes) = (client(&args.node)?, !args.selection.local);
     if !args.force
         && args.id.is_none()
-        && let Some(all) = block_on(every_one(&client, &filter, everywhere))??
+        && let Some(all) = block_on(count_if_all_match(&client, &filter, all_nodes))??
     {
-        let what = format!("this would close all {all} open connections");
+        let message = format!("this would close all {all} open connections");
         if !(io::stdin().is_terminal() && io::stderr().is_terminal()) {
-            return Err(Fault::Failed(format!("{what}; add `--force` to proceed")));
+            return Err(CliError::Failed(format!("{message}; add `--force` to proceed")));
         }
-        if !confirmed(&what).map_err(failed)? {
-            return Err(Fault::Failed("nothing was changed".to_owned()));
+        if !confirmed(&message).map_err(failed)? {
+            return Err(CliError::Failed("nothing was changed".to_owned()));
         }
     }
-    let killed = block_on(client.kill_connections(&filter, everywhere))?.map_err(failed)?;
-    let ended: u64 = killed.nodes.iter().map(|node| node.answer.killed).sum();
-    block_on(args.which.check_names(&client, ended))??;
+    let killed = block_on(client.kill_connections(&filter, all_nodes))?.map_err(failed)?;
+    let closed: u64 = killed.nodes.iter().map(|node| node.answer.killed).sum();
+    block_on(args.selection.check_names(&client, closed))??;
     print(&tables::killed(&killed))?;
-    // One that has its id was found, and no other node has it.
-    match killed.missing.is_empty() || args.id.is_some() && ended > 0 {
+    // IDs are unique, so missing nodes do not matter once the connection was found.
+    match killed.missing.is_empty() || args.id.is_some() && closed > 0 {
         true => Ok(()),
-        false => Err(Fault::Failed("some nodes did not confirm the command".to_owned())),
+        false => Err(CliError::Failed("some nodes did not confirm the command".to_owned())),
     }
 }
 
-/// How many live connections there are, if there are several and all of them match.
-async fn every_one(
+/// Returns the number of open connections if there are several and `filter` matches all of them.
+async fn count_if_all_match(
     client: &Client,
     filter: &ConnectionFilter,
-    everywhere: bool,
-) -> Result<Option<u64>, Fault> {
+    all_nodes: bool,
+) -> Result<Option<u64>, CliError> {
     let filter = filter.clone();
-    let uri = ConnectionQuery { filter, sort: ConnectionOrder::Bytes, limit: 0 }.uri(everywhere);
-    let nodes: Vec<Connections> = match everywhere {
+    let uri = ConnectionQuery { filter, sort: ConnectionOrder::Bytes, limit: 0 }.uri(all_nodes);
+    let nodes: Vec<Connections> = match all_nodes {
         false => vec![client.view(&uri).await.map_err(failed)?.1],
         true => {
             let (_, all) = client.view::<FromNodes<Connections>>(&uri).await.map_err(failed)?;

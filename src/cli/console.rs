@@ -1,64 +1,64 @@
-//! What all commands share: printing, asking, failing, waiting.
+//! Helpers shared by all commands: output, prompts, errors and signals.
 
 use std::future::Future;
 use std::io::{self, Write};
 
-use terminal_size::terminal_size_of;
 use crate::admin::tables::Width;
 use crate::base::text::masked_lines;
+use terminal_size::terminal_size_of;
 
 /// Why a command failed.
 #[derive(Debug)]
-pub(super) enum Fault {
-    /// Wrong usage: exit code 2.
+pub(super) enum CliError {
+    /// Invalid usage: exit code 2.
     Usage(String),
-    /// Everything else: exit code 1.
+    /// Any other failure: exit code 1.
     Failed(String),
 }
 
-pub(super) fn failed(error: impl std::fmt::Display) -> Fault {
-    Fault::Failed(error.to_string())
+pub(super) fn failed(error: impl std::fmt::Display) -> CliError {
+    CliError::Failed(error.to_string())
 }
 
-/// Writes to standard output. A reader that closes early (`| head -1`) is no fault.
-pub(super) fn print(text: &str) -> Result<(), Fault> {
+/// Writes to standard output. A reader that closes early (`| head -1`) is not an error.
+pub(super) fn print(text: &str) -> Result<(), CliError> {
     let mut out = io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            Err(Fault::Failed(format!("cannot write to standard output: {error}")))
+            Err(CliError::Failed(format!("cannot write to standard output: {error}")))
         }
         _ => Ok(()),
     }
 }
 
-/// A remark beside the answer, for people. Whether somebody reads it is no matter.
-pub(super) fn remark(text: std::fmt::Arguments<'_>) {
+/// Prints a diagnostic to standard error and ignores write errors.
+pub(super) fn print_note(text: std::fmt::Arguments<'_>) {
     let _ = writeln!(io::stderr(), "tidegate: {}", masked_lines(&text.to_string()));
 }
 
-/// Asks whoever sits at the terminal.
-pub(super) fn confirmed(what: &str) -> io::Result<bool> {
-    write!(io::stderr(), "{}. Continue? [y/N] ", masked_lines(what))?;
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer)?;
-    Ok(["y", "yes"].contains(&answer.trim().to_ascii_lowercase().as_str()))
+/// Prompts for confirmation on the terminal.
+pub(super) fn confirmed(warning: &str) -> io::Result<bool> {
+    write!(io::stderr(), "{}. Continue? [y/N] ", masked_lines(warning))?;
+    let mut input = String::new();
+    io::stdin().read_line(&mut input)?;
+    Ok(["y", "yes"].contains(&input.trim().to_ascii_lowercase().as_str()))
 }
 
-/// `None` where a program reads the output, or nobody knows.
+/// Returns `None` if standard output is not a terminal or its width is unknown.
 pub(super) fn terminal_width() -> Width {
     let (width, _) = terminal_size_of(io::stdout())?;
     Some(width.0.into())
 }
 
-/// Whether the terminal shows what would steer it as text.
+/// Whether the terminal lacks support for escape sequences.
 pub(super) fn is_dumb() -> bool {
     std::env::var_os("TERM").is_none_or(|name| name.is_empty() || name == "dumb")
 }
 
-/// Runs one exchange with a node to its end.
-pub(super) fn block_on<T>(exchange: impl Future<Output = T>) -> Result<T, Fault> {
+/// Runs a future to completion on a new single-threaded runtime.
+pub(super) fn block_on<T>(future: impl Future<Output = T>) -> Result<T, CliError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    Ok(runtime.map_err(failed)?.block_on(exchange))
+    Ok(runtime.map_err(failed)?.block_on(future))
 }
 
 /// Resolves at SIGINT or SIGTERM.

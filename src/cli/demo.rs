@@ -1,5 +1,5 @@
-//! `tidegate demo`: three whole nodes and three backends on loopback in one process, and what to
-//! try with them. No file, no Docker, nothing else installed.
+//! `tidegate demo`: runs three nodes and three backends on loopback in one process, and prints
+//! commands to try. It needs no files and no other software.
 
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -16,18 +16,18 @@ use crate::node::{Node, StopSignals, control_runtime, logging, print_failure};
 
 const NODES: usize = 3;
 const BACKENDS: usize = 3;
-/// Connections per second that the limited rule admits over all nodes.
+/// Cluster-wide limit of the `limited` rule, in connections per second.
 const LIMIT: u32 = 5;
-/// Requests in [`WINDOW`] seconds that the rule with routes admits over all nodes.
+/// Cluster-wide limit of the `routed` rule, in requests per [`WINDOW`] seconds.
 const REQUESTS: usize = 10;
 const WINDOW: u32 = 10;
 
-/// Ports that every demo node uses, each on a loopback address of its own: as three hosts would,
-/// so that their configurations are alike.
+/// The ports that every node uses. Each node has its own loopback address, like three separate
+/// hosts, so that the configurations match.
 struct Ports {
-    /// Balanced, not limited.
+    /// A TCP rule without a limit.
     web: u16,
-    /// Balanced and limited.
+    /// A TCP rule with a rate limit.
     limited: u16,
     /// HTTP, with routes by path.
     routed: u16,
@@ -43,7 +43,7 @@ fn host(at: usize) -> Ipv4Addr {
 /// Runs until Ctrl-C or SIGTERM. Exit codes: 0, or 1 when something could not be started.
 pub(super) fn demo() -> ExitCode {
     let _log = logging::init(&LogPlan { level: "warn".into(), format: LogFormat::Text });
-    // The demo shares its descriptors with its backends; what it gets is enough to try it.
+    // Best effort: the default limit is enough for the demo.
     let _ = raise_descriptor_limit();
     match control_runtime() {
         Ok(runtime) => runtime.block_on(run()),
@@ -54,7 +54,9 @@ pub(super) fn demo() -> ExitCode {
 async fn run() -> ExitCode {
     let mut stop = match StopSignals::new() {
         Ok(stop) => stop,
-        Err(error) => return print_failure(&format_args!("cannot install signal handlers: {error}")),
+        Err(error) => {
+            return print_failure(&format_args!("cannot install signal handlers: {error}"));
+        }
     };
     let (end, drain) = drain_signal();
     let started = async {
@@ -65,7 +67,7 @@ async fn run() -> ExitCode {
             let text = configuration(at, &ports, &backends);
             let plan = config::parse(&text, "demo.yaml", Path::new(""))?.plan;
             let node = Node::start(plan).await?;
-            tokio::spawn(leave_when_asked(Arc::clone(&node)));
+            tokio::spawn(drain_on_leave(Arc::clone(&node)));
             nodes.push(node);
         }
         Ok::<_, Box<dyn std::error::Error>>((nodes, ports))
@@ -75,10 +77,10 @@ async fn run() -> ExitCode {
             Ok(started) => started,
             Err(error) => return print_failure(&error),
         },
-        // Nobody was told of anything yet.
+        // Nothing has been printed yet, so there are no clients to drain.
         _ = stop.received() => return ExitCode::SUCCESS,
     };
-    // Fails only when stdout is closed; the demo runs all the same.
+    // The demo keeps running even if stdout is closed.
     let _ = std::io::stdout().write_all(guide(&ports).as_bytes());
 
     stop.received().await;
@@ -86,21 +88,21 @@ async fn run() -> ExitCode {
         nodes.into_iter().map(|node| tokio::spawn(async move { node.drain().await })).collect();
     let drained = async {
         for end in ends {
-            // A panic is on stderr already.
+            // A panic has already been printed to stderr.
             let _ = end.await;
         }
     };
     tokio::select! {
         () = drained => {}
-        // Whoever asks twice does not want to wait.
+        // A second signal skips the drain.
         _ = stop.received() => {}
     }
     drop(end);
     ExitCode::SUCCESS
 }
 
-/// Drains one node after `tidegate leave`; the others go on.
-async fn leave_when_asked(node: Arc<Node>) {
+/// Shuts down one node on `tidegate leave`, while the others keep running.
+async fn drain_on_leave(node: Arc<Node>) {
     node.leave_requested().await;
     node.drain().await;
 }
@@ -116,7 +118,7 @@ async fn start_backends(drain: &DrainWatch) -> std::io::Result<Vec<SocketAddr>> 
     Ok(addresses)
 }
 
-/// The usual ports, or others where something listens already.
+/// Picks the default ports, or free ones if they are in use.
 fn pick_ports() -> std::io::Result<Ports> {
     Ok(Ports {
         web: pick(8080, |address| TcpListener::bind(address)?.local_addr())?,
@@ -147,7 +149,7 @@ fn pick(
     Ok(last)
 }
 
-/// The file that node `at` would have been started with.
+/// The configuration file of node `at`.
 fn configuration(at: usize, ports: &Ports, backends: &[SocketAddr]) -> String {
     let quoted = |all: &mut dyn Iterator<Item = SocketAddr>| {
         all.map(|address| format!("\"{address}\"")).collect::<Vec<_>>().join(", ")
@@ -218,7 +220,7 @@ fn guide(ports: &Ports) -> String {
         all.join(" ")
     };
     let (all_limited, all_routed) = (everywhere(limited, ""), everywhere(routed, "/apiA"));
-    // More than two windows admit: one may end while they are asked.
+    // Send more than two windows' worth, because a window may end during the loop.
     let rounds: Vec<String> = (0..=2 * REQUESTS / NODES).map(|i| (i + 1).to_string()).collect();
     let rounds = rounds.join(" ");
     let (first, second, last) = (host(0), host(1), host(NODES - 1));

@@ -1,8 +1,8 @@
-//! `tidegate --help`: the commands by what they are for, those of every day first.
+//! The top-level `--help`, with commands grouped by purpose.
 
 use clap::Command;
 
-/// What is in no group stands behind them.
+/// Headings and their commands. Ungrouped commands are listed last.
 const GROUPS: &[(&str, &[&str])] = &[
     (
         "Common commands",
@@ -22,14 +22,11 @@ const GROUPS: &[(&str, &[&str])] = &[
         ],
     ),
     ("Runtime overrides (cluster-wide)", &["ban", "unban", "bans", "drain", "undrain", "backend"]),
-    (
-        "Setup and maintenance",
-        &["init", "keys", "doctor", "health", "leave", "completions"],
-    ),
+    ("Setup and maintenance", &["init", "keys", "doctor", "health", "leave", "completions"]),
     ("Testing", &["demo", "certs", "backend-server", "client", "bench"]),
 ];
 
-/// `command` with that help for the program as a whole; each command keeps its own.
+/// Installs the grouped top-level help. The help of subcommands is unchanged.
 pub(super) fn grouped(command: Command) -> Command {
     let commands = commands(&command);
     command.help_template(format!(
@@ -74,11 +71,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_commands_of_every_day_stand_first_and_none_is_missing() {
+    fn help_lists_every_command_once_in_group_order() {
         let mut command = grouped(super::super::Cli::command());
         let help = command.render_help().to_string();
         let at = |text: &str| help.find(text).unwrap_or_else(|| panic!("no {text:?} in:\n{help}"));
-        assert!(at("Common commands:\n  run ") < at("\n  ban ") && at("\n  ban ") < at("\n  demo "));
+        assert!(
+            at("Common commands:\n  run ") < at("\n  ban ") && at("\n  ban ") < at("\n  demo ")
+        );
         assert!(at("\n  client ") < at("Options:\n"), "{help}");
         let all = super::super::Cli::command();
         for one in all.get_subcommands().filter(|one| !one.is_hide_set()) {

@@ -1,5 +1,5 @@
-//! What people type who come from HAProxy, nginx or Caddy: taken as they mean it where it can have
-//! no other meaning here, else answered with the command of ours.
+//! Helps users who type HAProxy, nginx or Caddy commands. Unambiguous flags are translated, and the
+//! others get a hint that names the tidegate equivalent.
 
 use std::ffi::{OsStr, OsString};
 use std::net::IpAddr;
@@ -10,7 +10,7 @@ use ipnet::IpNet;
 
 use super::admin_api::duration;
 
-/// Words that are no command here, and what is.
+/// Unsupported commands and their hints.
 const COMMANDS: &[(&[&str], &str)] = &[
     (
         &["start", "serve", "up", "daemon"],
@@ -54,7 +54,10 @@ const COMMANDS: &[(&[&str], &str)] = &[
     ),
     (&["block", "deny"], "use `tidegate ban CLIENT` to block a client on every node"),
     (&["unblock", "allow"], "use `tidegate unban CLIENT` to remove a ban"),
-    (&["join"], "use `tidegate init FILE --join HOST` to write a configuration that joins a cluster"),
+    (
+        &["join"],
+        "use `tidegate init FILE --join HOST` to write a configuration that joins a cluster",
+    ),
     (
         &["new", "create", "setup", "configure", "reverse-proxy"],
         "use `tidegate init FILE --backend HOST:PORT` to write a starter configuration",
@@ -69,8 +72,11 @@ const COMMANDS: &[(&[&str], &str)] = &[
         "tidegate logs to standard error; for the service, use `journalctl -u tidegate`",
     ),
     (&["version"], "use `tidegate --version`"),
-    (&["watch"], "use `tidegate top` to monitor the cluster, or `tidegate events --follow` to stream \
-         events"),
+    (
+        &["watch"],
+        "use `tidegate top` to monitor the cluster, or `tidegate events --follow` to stream \
+         events",
+    ),
     (
         &["dashboard", "ui", "web"],
         "open the admin listener in a browser (`admin.listen`, by default \
@@ -79,7 +85,7 @@ const COMMANDS: &[(&[&str], &str)] = &[
     (&["metrics"], "the admin listener serves Prometheus metrics at /metrics"),
 ];
 
-/// The same for options without a command.
+/// Unsupported top-level options and their hints.
 const OPTIONS: &[(&[&str], &str)] = &[
     (
         &["-D", "-W", "-Ws", "-db", "-p", "-g", "-d", "--daemon"],
@@ -93,9 +99,8 @@ const OPTIONS: &[(&[&str], &str)] = &[
     (&["-T", "-q"], "use `tidegate -t` to validate and summarize a configuration"),
 ];
 
-/// The words after the program's name as ours: `-c -f FILE` of HAProxy checks, and `-t` may have its
-/// file behind it.
-pub(super) fn as_ours(mut words: Vec<OsString>) -> Vec<OsString> {
+/// Rewrites HAProxy's `-c -f FILE` to `-t -f FILE`, and `-t FILE` to `-t -c FILE`.
+pub(super) fn translate_args(mut words: Vec<OsString>) -> Vec<OsString> {
     let is = |word: Option<&OsString>, all: &[&str]| {
         word.is_some_and(|word| all.iter().any(|one| word == one))
     };
@@ -106,9 +111,9 @@ pub(super) fn as_ours(mut words: Vec<OsString>) -> Vec<OsString> {
     if !words.get(1).is_some_and(option) {
         return words;
     }
-    let names_a_file = words.iter().any(|word| word == "-f");
+    let has_file_flag = words.iter().any(|word| word == "-f");
     let without_value = |at: &usize| words[*at] == "-c" && words.get(at + 1).is_none_or(option);
-    if names_a_file && let Some(at) = (1..words.len()).find(without_value) {
+    if has_file_flag && let Some(at) = (1..words.len()).find(without_value) {
         words[at] = "-t".into();
     }
     if words.len() == 3 && is(words.get(1), &["-t", "--test"]) && !option(&words[2]) {
@@ -117,51 +122,53 @@ pub(super) fn as_ours(mut words: Vec<OsString>) -> Vec<OsString> {
     words
 }
 
-/// One line that names our command, when `error` is about one that others have.
+/// Returns a one-line hint if `error` looks like the syntax of another proxy.
 pub(super) fn hint(error: &clap::Error, words: &[OsString]) -> Option<String> {
     if !matches!(error.kind(), ErrorKind::InvalidSubcommand | ErrorKind::UnknownArgument) {
         return None;
     }
     let first = words.get(1)?.to_str()?;
     let find = |table: &[(&[&str], &'static str)], word: &str| {
-        table.iter().find(|(theirs, _)| theirs.contains(&word)).map(|(_, ours)| *ours)
+        table.iter().find(|(foreign, _)| foreign.contains(&word)).map(|(_, native)| *native)
     };
     if first == "-s" {
         // nginx -s SIGNAL
-        let ours = match words.get(2).and_then(|word| word.to_str()) {
+        let native = match words.get(2).and_then(|word| word.to_str()) {
             Some("stop" | "quit") => "use `tidegate leave` to shut down a node gracefully",
             _ => "use `tidegate reload` to reload the configuration and reopen the access log",
         };
-        return Some(format!("`-s` is not supported: {ours}"));
+        return Some(format!("`-s` is not supported: {native}"));
     }
     let mut typed = words[1..].iter().filter_map(|word| word.to_str());
     let found = match first.starts_with('-') {
         true => typed.find_map(|word| Some((word, find(OPTIONS, word)?))),
-        false => find(COMMANDS, first).map(|ours| (first, ours)),
+        false => find(COMMANDS, first).map(|native| (first, native)),
     };
-    if let Some((theirs, ours)) = found {
-        return Some(format!("`{theirs}` is not supported: {ours}"));
+    if let Some((foreign, native)) = found {
+        return Some(format!("`{foreign}` is not supported: {native}"));
     }
     let kinds = [ContextKind::InvalidArg, ContextKind::InvalidSubcommand];
-    let behind = kinds.into_iter().find_map(|kind| match error.get(kind) {
+    let unexpected = kinds.into_iter().find_map(|kind| match error.get(kind) {
         Some(ContextValue::String(word)) if word != first => Some(word),
         _ => None,
     });
-    if let Some(word) = behind {
+    if let Some(word) = unexpected {
         return misplaced(word, words);
     }
-    // A file in the place of a command.
+    // A file name was given in place of a command.
     let wrong = match error.get(ContextKind::InvalidSubcommand) {
         Some(ContextValue::String(word)) => word == first,
         _ => false,
     };
-    (wrong && is_plain(first) && names_a_configuration(first)).then(|| {
-        format!("`{first}` is not a command: use `tidegate run {first}` to run that file, or \
-             `tidegate check {first}` to validate it")
+    (wrong && is_quotable(first) && is_config_file(first)).then(|| {
+        format!(
+            "`{first}` is not a command: use `tidegate run {first}` to run that file, or \
+             `tidegate check {first}` to validate it"
+        )
     })
 }
 
-/// What to write for `word`, which stands behind a command of ours that has no place for it.
+/// Returns a hint for `word`, an unexpected argument to a valid command.
 fn misplaced(word: &str, words: &[OsString]) -> Option<String> {
     let root = super::Cli::command();
     let mut command = &root;
@@ -172,42 +179,49 @@ fn misplaced(word: &str, words: &[OsString]) -> Option<String> {
         path.push(inner);
     }
     let path = path.join(" ");
-    let ours = match (&*path, word) {
-        ("config", "check" | "validate" | "test") => "use `tidegate check FILE` to validate a configuration",
-        ("backend", "list" | "ls" | "show" | "status") => "use `tidegate backends` to list backends",
+    let native = match (&*path, word) {
+        ("config", "check" | "validate" | "test") => {
+            "use `tidegate check FILE` to validate a configuration"
+        }
+        ("backend", "list" | "ls" | "show" | "status") => {
+            "use `tidegate backends` to list backends"
+        }
         _ => "",
     };
-    if !ours.is_empty() {
-        return Some(format!("`{path} {word}` is not supported: {ours}"));
+    if !native.is_empty() {
+        return Some(format!("`{path} {word}` is not supported: {native}"));
     }
-    let plain = !word.starts_with('-') && is_plain(word);
+    let plain = !word.starts_with('-') && is_quotable(word);
     if path == "reload" && (plain || ["-c", "-f", "--config"].contains(&word)) {
-        let ours = "takes no configuration file: it rereads the file that the node was started with";
-        return Some(format!("`tidegate reload` {ours}"));
+        let native =
+            "takes no configuration file: it rereads the file that the node was started with";
+        return Some(format!("`tidegate reload` {native}"));
     }
     let is_client = word.parse::<IpNet>().is_ok() || word.parse::<IpAddr>().is_ok();
     let option = match &*path {
         _ if !plain => return None,
         "ban" if duration(word).is_ok() => "for",
         _ if command.get_positionals().next().is_some() => {
-            return Some(format!("`tidegate {path}` takes one target at a time: run it again for `{word}`"));
+            return Some(format!(
+                "`tidegate {path}` takes one target at a time: run it again for `{word}`"
+            ));
         }
         _ if is_client => "client",
         _ if word.contains(':') => "backend",
         _ => "rule",
     };
-    let is_there = command.get_arguments().any(|one| one.get_long() == Some(option));
-    is_there.then(|| format!("unexpected argument `{word}`: use `--{option} {word}`"))
+    let has_option = command.get_arguments().any(|one| one.get_long() == Some(option));
+    has_option.then(|| format!("unexpected argument `{word}`: use `--{option} {word}`"))
 }
 
-/// Whether `word` can stand within a message.
-fn is_plain(word: &str) -> bool {
+/// Whether `word` is safe to quote in a message.
+fn is_quotable(word: &str) -> bool {
     word.chars().all(|c| c.is_ascii_graphic() && c != '`')
 }
 
-fn names_a_configuration(word: &str) -> bool {
-    let ending = std::path::Path::new(word).extension().and_then(OsStr::to_str);
-    ending.is_some_and(|ending| ["yaml", "yml", "cfg", "conf"].contains(&ending))
+fn is_config_file(word: &str) -> bool {
+    let extension = std::path::Path::new(word).extension().and_then(OsStr::to_str);
+    extension.is_some_and(|extension| ["yaml", "yml", "cfg", "conf"].contains(&extension))
 }
 
 #[cfg(test)]
@@ -219,13 +233,13 @@ mod tests {
     }
 
     #[test]
-    fn what_others_check_by_is_a_check() {
-        for (theirs, ours) in [
+    fn check_flags_of_other_proxies_are_translated() {
+        for (foreign, native) in [
             ("tidegate -c -f a.yaml", "tidegate -t -f a.yaml"),
             ("tidegate -f a.yaml -c", "tidegate -f a.yaml -t"),
             ("tidegate -t a.yaml", "tidegate -t -c a.yaml"),
             ("tidegate -t -", "tidegate -t -c -"),
-            // These mean what they say.
+            // These are left unchanged.
             ("tidegate -t -c a.yaml", "tidegate -t -c a.yaml"),
             ("tidegate -c a.yaml", "tidegate -c a.yaml"),
             ("tidegate -c -", "tidegate -c -"),
@@ -233,21 +247,21 @@ mod tests {
             ("tidegate run -c -f", "tidegate run -c -f"),
             ("tidegate", "tidegate"),
         ] {
-            assert_eq!(as_ours(words(theirs)), words(ours), "{theirs}");
+            assert_eq!(translate_args(words(foreign)), words(native), "{foreign}");
         }
     }
 
     #[test]
-    fn every_command_that_is_named_instead_exists() {
-        let ours = super::super::Cli::command();
-        for theirs in COMMANDS.iter().flat_map(|(theirs, _)| *theirs) {
-            assert!(ours.find_subcommand(theirs).is_none(), "`{theirs}` is ours as well");
+    fn hints_mention_only_existing_commands() {
+        let native = super::super::Cli::command();
+        for foreign in COMMANDS.iter().flat_map(|(foreign, _)| *foreign) {
+            assert!(native.find_subcommand(foreign).is_none(), "`{foreign}` is ours as well");
         }
         let texts = COMMANDS.iter().chain(OPTIONS).map(|(_, text)| text);
         for text in texts {
             for named in text.split('`').filter_map(|part| part.strip_prefix("tidegate ")) {
                 let command = named.split(' ').next().unwrap();
-                let exists = command.starts_with('-') || ours.find_subcommand(command).is_some();
+                let exists = command.starts_with('-') || native.find_subcommand(command).is_some();
                 assert!(exists, "there is no `tidegate {command}`");
             }
         }

@@ -1,13 +1,13 @@
-//! `tidegate limits`: what limits admit and refuse, and whom.
+//! `tidegate limits`: shows rate limits and the clients that they reject.
 
-use clap::Args;
 use crate::admin::limited_clients::LimitedClients;
 use crate::admin::tables;
+use clap::Args;
 
+use super::admin_api::{view_checked, with_query};
 use super::all_nodes::{self, NodeScopeArgs};
-use super::console::Fault;
+use super::console::CliError;
 use super::names::{Names, check_client};
-use super::admin_api::{view_found, with_query};
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct LimitsArgs {
@@ -30,7 +30,7 @@ pub(super) struct LimitsArgs {
     local: bool,
 }
 
-pub(super) fn limits(args: &LimitsArgs) -> Result<(), Fault> {
+pub(super) fn limits(args: &LimitsArgs) -> Result<(), CliError> {
     if !args.clients {
         return all_nodes::show(
             &args.scope,
@@ -48,7 +48,7 @@ pub(super) fn limits(args: &LimitsArgs) -> Result<(), Fault> {
         ("nodes", (!args.local).then_some("all")),
     ];
     let path = with_query("/api/v1/limits/clients", &query);
-    view_found::<LimitedClients>(
+    view_checked::<LimitedClients>(
         &args.scope.view,
         &path,
         tables::limited_clients,

@@ -1,31 +1,32 @@
-//! Names that a filter was given. One that nobody has would find nothing, and that looks like good news.
+//! Validates the names in a filter. A misspelled name matches nothing, which would look like an
+//! empty result.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use ipnet::IpNet;
 use crate::admin::Client;
 use crate::admin::api_types::{Backends, FromNodes, NodeMissing, Rules};
 use crate::config::nearest;
+use ipnet::IpNet;
 
-use super::console::{Fault, failed, remark};
+use super::console::{CliError, failed, print_note};
 
-/// Most names that a message lists.
-const MOST_LISTED: usize = 20;
+/// Maximum number of names listed in a message.
+const MAX_LISTED: usize = 20;
 
-/// Whom to ask for the names that there are.
+/// Looks up rule and backend names through the admin API.
 pub(super) struct Names<'a> {
     pub(super) client: &'a Client,
-    /// Only the node itself.
+    /// Query only the node that `client` connects to.
     pub(super) local: bool,
 }
 
 impl Names<'_> {
-    /// What `view` shows of every node that is asked, and who gave no answer.
+    /// Fetches `path` from each queried node, and lists the nodes that did not respond.
     async fn all<T: serde::de::DeserializeOwned>(
         &self,
         path: &str,
-    ) -> Result<(Vec<T>, Vec<NodeMissing>), Fault> {
+    ) -> Result<(Vec<T>, Vec<NodeMissing>), CliError> {
         if self.local {
             let (_, own) = self.client.view::<T>(path).await.map_err(failed)?;
             return Ok((vec![own], Vec::new()));
@@ -35,40 +36,44 @@ impl Names<'_> {
         Ok((all.nodes.into_iter().map(|node| node.answer).collect(), all.missing))
     }
 
-    /// For when nothing was found of `rule`; `routes`: it may be one route of a rule, `web/api`.
+    /// Checks that `rule` exists. With `routes`, it may also name a route, such as `web/api`.
     ///
     /// # Errors
-    /// No node has it.
-    pub(super) async fn check_rule(&self, rule: &str, routes: bool) -> Result<(), Fault> {
+    /// Every node responded, and none has the rule.
+    pub(super) async fn check_rule(&self, rule: &str, routes: bool) -> Result<(), CliError> {
         let (nodes, missing) = self.all::<Rules>("/api/v1/rules").await?;
         let mut names = BTreeSet::new();
-        for rule in nodes.into_iter().flat_map(|of| of.rules) {
+        for rule in nodes.into_iter().flat_map(|item| item.rules) {
             let named = rule.routes.iter().filter(|route| routes && !route.name.is_empty());
             names.extend(named.map(|route| format!("{}/{}", rule.name, route.name)));
             names.insert(rule.name);
         }
-        // The second limit of a rule, or group of a route, has the number behind it.
-        let whole = if routes { rule.split('#').next().unwrap_or(rule) } else { rule };
-        // A node that is still starting has none yet.
-        if names.contains(whole) || names.is_empty() {
+        // Strip the `#2` suffix that selects a rule's second limit or a route's second group.
+        let base_name = if routes { rule.split('#').next().unwrap_or(rule) } else { rule };
+        // A node that is still starting has no rules yet.
+        if names.contains(base_name) || names.is_empty() {
             return Ok(());
         }
-        let what = format!("no node has a rule `{rule}`{}", hint(rule, &names));
+        let message = format!("no node has a rule `{rule}`{}", hint(rule, &names));
         if missing.is_empty() {
-            return Err(Fault::Failed(what));
+            return Err(CliError::Failed(message));
         }
-        let missing: Vec<String> = missing.into_iter().map(|of| of.node).collect();
-        remark(format_args!("{what} ({} did not respond)", missing.join(", ")));
+        let missing: Vec<String> = missing.into_iter().map(|item| item.node).collect();
+        print_note(format_args!("{message} ({} did not respond)", missing.join(", ")));
         Ok(())
     }
 
-    /// For when nothing was found of `backend`, which may have been one until a while ago.
-    pub(super) async fn remark_backend(&self, backend: &str) -> Result<(), Fault> {
+    /// Warns if no node has `backend`. This is not an error, because connections can outlive a
+    /// removed backend.
+    pub(super) async fn warn_unknown_backend(&self, backend: &str) -> Result<(), CliError> {
         let (nodes, _) = self.all::<Backends>("/api/v1/backends").await?;
-        let backends = nodes.into_iter().flat_map(|of| of.backends);
-        let names: BTreeSet<String> = backends.flat_map(|of| [of.name, of.address]).collect();
+        let backends = nodes.into_iter().flat_map(|item| item.backends);
+        let names: BTreeSet<String> = backends.flat_map(|item| [item.name, item.address]).collect();
         if !names.contains(backend) && !names.is_empty() {
-            remark(format_args!("no node currently has a backend `{backend}`{}", hint(backend, &names)));
+            print_note(format_args!(
+                "no node currently has a backend `{backend}`{}",
+                hint(backend, &names)
+            ));
         }
         Ok(())
     }
@@ -78,8 +83,8 @@ fn hint(name: &str, known: &BTreeSet<String>) -> String {
     if let Some(near) = nearest(name, known.iter().map(String::as_str)) {
         return format!("; did you mean `{near}`?");
     }
-    let more = if known.len() > MOST_LISTED { ", …" } else { "" };
-    let known: Vec<&str> = known.iter().take(MOST_LISTED).map(String::as_str).collect();
+    let more = if known.len() > MAX_LISTED { ", …" } else { "" };
+    let known: Vec<&str> = known.iter().take(MAX_LISTED).map(String::as_str).collect();
     if known.is_empty() {
         String::new()
     } else {
@@ -87,16 +92,17 @@ fn hint(name: &str, known: &BTreeSet<String>) -> String {
     }
 }
 
-/// Refuses what was meant for an address of IPv4 and is none. A client may have other names.
-pub(super) fn check_client(client: &str) -> Result<(), Fault> {
+/// Rejects a malformed IPv4 address or network. Other values pass, because a client may also be an
+/// identity or a rate limit key.
+pub(super) fn check_client(client: &str) -> Result<(), CliError> {
     let numbers = client.bytes().all(|byte| byte.is_ascii_digit() || b"./".contains(&byte));
-    let meant = numbers && client.matches('.').count() == 3;
-    if meant && client.parse::<IpAddr>().is_err() && client.parse::<IpNet>().is_err() {
-        let what = format!(
+    let looks_like_ipv4 = numbers && client.matches('.').count() == 3;
+    if looks_like_ipv4 && client.parse::<IpAddr>().is_err() && client.parse::<IpNet>().is_err() {
+        let message = format!(
             "`{client}` is not a valid IP address or network; expected a value such as \
              `203.0.113.7` or `203.0.113.0/24`"
         );
-        return Err(Fault::Usage(what));
+        return Err(CliError::Usage(message));
     }
     Ok(())
 }
@@ -106,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hint_names_the_nearest_or_all() {
+    fn hint_suggests_the_nearest_name_or_lists_all() {
         let known = ["web", "api"].map(str::to_owned).into();
         assert_eq!(hint("wbe", &known), "; did you mean `web`?");
         assert_eq!(hint("zzz", &known), "; available: api, web");
@@ -114,12 +120,12 @@ mod tests {
     }
 
     #[test]
-    fn only_what_looks_like_an_address_has_to_be_one() {
-        for fine in ["203.0.113.7", "203.0.113.0/24", "client.a", "12345", "2001:db8::1", "1.2"] {
-            assert!(check_client(fine).is_ok(), "{fine}");
+    fn only_ipv4_like_clients_are_validated() {
+        for valid in ["203.0.113.7", "203.0.113.0/24", "client.a", "12345", "2001:db8::1", "1.2"] {
+            assert!(check_client(valid).is_ok(), "{valid}");
         }
-        for wrong in ["203.0.113.300", "203.0.113.0/33", "203.0.113."] {
-            assert!(check_client(wrong).is_err(), "{wrong}");
+        for invalid in ["203.0.113.300", "203.0.113.0/33", "203.0.113."] {
+            assert!(check_client(invalid).is_err(), "{invalid}");
         }
     }
 }

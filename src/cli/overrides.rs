@@ -1,15 +1,15 @@
-//! Commands to the whole cluster: bans, drains, backends.
+//! Commands that set cluster-wide overrides: bans, drains and backend changes.
 
 use std::io::{self, IsTerminal};
 
-use clap::{Args, Subcommand};
-use serde_json::json;
 use crate::admin::client::ClientError;
 use crate::admin::commands::CommandKind;
 use crate::base::text::masked_lines;
+use clap::{Args, Subcommand};
+use serde_json::json;
 
-use super::console::{Fault, block_on, confirmed, failed, print};
 use super::admin_api::{NodeArgs, client};
+use super::console::{CliError, block_on, confirmed, failed, print};
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct BanArgs {
@@ -132,47 +132,47 @@ fn weight(text: &str) -> Result<u32, &'static str> {
     text.parse().map_err(|_| "expected an integer from 0 to 65535")
 }
 
-pub(super) fn ban(args: &BanArgs) -> Result<(), Fault> {
+pub(super) fn ban(args: &BanArgs) -> Result<(), CliError> {
     let BanArgs { client, length, cut, wide, node } = args;
     let body = json!({ "client": client, "for": length, "cut": cut, "wide": wide });
     run_command(node, CommandKind::Ban, &body)
 }
 
-pub(super) fn unban(args: &UnbanArgs) -> Result<(), Fault> {
+pub(super) fn unban(args: &UnbanArgs) -> Result<(), CliError> {
     run_command(&args.node, CommandKind::Unban, &json!({ "client": args.client }))
 }
 
-pub(super) fn drain(args: &CutDrainArgs) -> Result<(), Fault> {
+pub(super) fn drain(args: &CutDrainArgs) -> Result<(), CliError> {
     let CutDrainArgs { cut, drain: DrainArgs { what, force } } = args;
     let BackendSelectorArgs { backend, rule, route, node } = what;
-    let mut body = about(backend, rule, route);
-    // Nodes of version 0.1.0 refuse the field.
+    let mut body = selector_body(backend, rule, route);
+    // Nodes of version 0.1.0 reject this field.
     if *cut {
         body["cut"] = json!(true);
     }
-    take_out(node, CommandKind::Drain, body, *force)
+    remove_from_service(node, CommandKind::Drain, body, *force)
 }
 
-pub(super) fn undrain(args: &BackendSelectorArgs) -> Result<(), Fault> {
+pub(super) fn undrain(args: &BackendSelectorArgs) -> Result<(), CliError> {
     let BackendSelectorArgs { backend, rule, route, node } = args;
-    run_command(node, CommandKind::Undrain, &about(backend, rule, route))
+    run_command(node, CommandKind::Undrain, &selector_body(backend, rule, route))
 }
 
-/// Takes a backend out of use. Before that leaves clients without any, it asks, or where nobody can
-/// answer wants `--force`.
-fn take_out(
+/// Takes a backend out of service. If it is the last available one, prompts for confirmation, or
+/// requires `--force` when there is no terminal.
+fn remove_from_service(
     node: &NodeArgs,
     kind: CommandKind,
     mut body: serde_json::Value,
     force: bool,
-) -> Result<(), Fault> {
+) -> Result<(), CliError> {
     if force {
         return run_command(node, kind, &body);
     }
     body["keep_last"] = json!(true);
     let last_of = match block_on(client(node)?.run_command(kind, &body))? {
         Err(ClientError::LastUsable(_, last_of)) => last_of.join(", "),
-        done => return print_answer(&done.map_err(failed)?),
+        done => return print_result(&done.map_err(failed)?),
     };
     let backend = body["backend"].as_str().unwrap_or_default();
     let what = format!(
@@ -180,50 +180,61 @@ fn take_out(
          rejected"
     );
     if !(io::stdin().is_terminal() && io::stderr().is_terminal()) {
-        return Err(Fault::Failed(format!("{what}; add `--force` to proceed")));
+        return Err(CliError::Failed(format!("{what}; add `--force` to proceed")));
     }
     if !confirmed(&what).map_err(failed)? {
-        return Err(Fault::Failed("nothing was changed".to_owned()));
+        return Err(CliError::Failed("nothing was changed".to_owned()));
     }
     body["keep_last"] = json!(false);
     run_command(node, kind, &body)
 }
 
-pub(super) fn change_backend(command: &BackendCommand) -> Result<(), Fault> {
+pub(super) fn change_backend(command: &BackendCommand) -> Result<(), CliError> {
     match command {
         BackendCommand::Add { backend, weight, rule, route, node } => {
-            let mut body = about(backend, rule, route);
+            let mut body = selector_body(backend, rule, route);
             body["weight"] = json!(weight);
             run_command(node, CommandKind::Add, &body)
         }
-        BackendCommand::Remove { backend, rule, route, force, node } => {
-            take_out(node, CommandKind::Remove, about(backend, rule, route), *force)
-        }
+        BackendCommand::Remove { backend, rule, route, force, node } => remove_from_service(
+            node,
+            CommandKind::Remove,
+            selector_body(backend, rule, route),
+            *force,
+        ),
         BackendCommand::Weight { backend, weight, rule, route, force, node } => {
-            let mut body = about(backend, rule, route);
+            let mut body = selector_body(backend, rule, route);
             body["weight"] = json!(weight);
-            take_out(node, CommandKind::SetWeight, body, *force || *weight > 0)
+            remove_from_service(node, CommandKind::SetWeight, body, *force || *weight > 0)
         }
     }
 }
 
-/// What a command says of the backend that it is about.
-fn about(backend: &str, rule: &Option<String>, route: &Option<String>) -> serde_json::Value {
+/// Builds the request body fields that select a backend.
+fn selector_body(
+    backend: &str,
+    rule: &Option<String>,
+    route: &Option<String>,
+) -> serde_json::Value {
     let mut body = json!({ "backend": backend, "rule": rule });
-    // Nodes that know no routes refuse the field.
+    // Nodes without route support reject this field.
     if let Some(route) = route {
         body["route"] = json!(route);
     }
     body
 }
 
-/// Has the node carry out a command on every node, and prints the result.
-fn run_command(node: &NodeArgs, kind: CommandKind, body: &serde_json::Value) -> Result<(), Fault> {
+/// Sends a cluster-wide command to the node and prints the result.
+fn run_command(
+    node: &NodeArgs,
+    kind: CommandKind,
+    body: &serde_json::Value,
+) -> Result<(), CliError> {
     let client = client(node)?;
-    print_answer(&block_on(client.run_command(kind, body))?.map_err(failed)?)
+    print_result(&block_on(client.run_command(kind, body))?.map_err(failed)?)
 }
 
-/// It has names of rules, nodes and backends.
-fn print_answer(done: &str) -> Result<(), Fault> {
+/// Masks control characters, because the text contains rule, node and backend names.
+fn print_result(done: &str) -> Result<(), CliError> {
     print(&format!("{}\n", masked_lines(done)))
 }

@@ -1,4 +1,4 @@
-//! What is made from the command line itself for users and packages: completions and man pages.
+//! Generates shell completions and man pages from the clap definitions.
 
 #[cfg(test)]
 mod reference;
@@ -12,7 +12,7 @@ use clap_complete::Shell;
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, bold, roman};
 
-use super::console::{Fault, failed, print};
+use super::console::{CliError, failed, print};
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct CompletionsArgs {
@@ -26,8 +26,8 @@ pub(super) struct ManPagesArgs {
     directory: PathBuf,
 }
 
-/// What a page about the whole program has besides its commands.
-const MORE: [(&str, &[(&str, &str)]); 3] = [
+/// Additional sections of the top-level man page.
+const EXTRA_SECTIONS: [(&str, &[(&str, &str)]); 3] = [
     (
         "FILES",
         &[
@@ -36,7 +36,10 @@ const MORE: [(&str, &[(&str, &str)]); 3] = [
                 "/var/lib/tidegate",
                 "Persistent state: node identity, peers, bans and the last good configuration",
             ),
-            ("/var/log/tidegate", "Directory for access logs. The node's own log goes to the journal"),
+            (
+                "/var/log/tidegate",
+                "Directory for access logs. The node's own log goes to the journal",
+            ),
         ],
     ),
     (
@@ -62,17 +65,17 @@ const MORE: [(&str, &[(&str, &str)]); 3] = [
 ];
 
 /// Prints the completions of `command` for a shell.
-pub(super) fn completions(args: &CompletionsArgs, mut command: Command) -> Result<(), Fault> {
+pub(super) fn completions(args: &CompletionsArgs, mut command: Command) -> Result<(), CliError> {
     let mut script = Vec::new();
     let name = command.get_name().to_owned();
     clap_complete::generate(args.shell, &mut command, name, &mut script);
     print(&String::from_utf8_lossy(&script))
 }
 
-/// Writes a man page of `command` and of each of its commands.
-pub(super) fn man_pages(args: &ManPagesArgs, command: Command) -> Result<(), Fault> {
+/// Writes a man page for `command` and each of its subcommands.
+pub(super) fn man_pages(args: &ManPagesArgs, command: Command) -> Result<(), CliError> {
     let mut command = command.disable_help_subcommand(true);
-    // Fills in the full names of the commands.
+    // Fills in the full names of the subcommands.
     command.build();
     let directory = &args.directory;
     fs::create_dir_all(directory).and_then(|()| write_pages(&command, directory)).map_err(|error| {
@@ -96,7 +99,7 @@ fn write_pages(command: &Command, directory: &Path) -> io::Result<()> {
 
 fn more() -> Roff {
     let mut page = Roff::new();
-    for (section, entries) in MORE {
+    for (section, entries) in EXTRA_SECTIONS {
         page.control("SH", [section]);
         for (name, text) in entries {
             page.control("TP", []).text([bold(*name)]).text([roman(*text)]);

@@ -2,13 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use clap::{Args, Subcommand, ValueEnum};
 use crate::admin::shown_config::ShownConfig;
 use crate::config;
 use crate::config::effective::{ShowOptions, show};
+use clap::{Args, Subcommand, ValueEnum};
 
-use super::console::{Fault, block_on, failed, print};
 use super::admin_api::{JsonArgs, NodeArgs, client, with_query};
+use super::console::{CliError, block_on, failed, print};
 
 #[derive(Clone, Debug, Subcommand)]
 pub(super) enum ConfigCommand {
@@ -45,7 +45,7 @@ enum Format {
     Json,
 }
 
-pub(super) fn run(command: &ConfigCommand) -> Result<(), Fault> {
+pub(super) fn run(command: &ConfigCommand) -> Result<(), CliError> {
     let args = match command {
         ConfigCommand::Show(args) => args,
         ConfigCommand::Schema => return print(&format!("{:#}\n", config::json_schema())),
@@ -56,10 +56,10 @@ pub(super) fn run(command: &ConfigCommand) -> Result<(), Fault> {
     }
 }
 
-fn show_file(file: &Path, args: &ShowArgs) -> Result<(), Fault> {
+fn show_file(file: &Path, args: &ShowArgs) -> Result<(), CliError> {
     let plan = config::load(file).map_err(failed)?.plan;
     let options = ShowOptions { changed: args.changed, rule: args.rule.clone() };
-    let shown = show(&plan, &options, &[]).map_err(Fault::Failed)?;
+    let shown = show(&plan, &options, &[]).map_err(CliError::Failed)?;
     if args.format == Format::Yaml {
         return print(&shown.to_yaml());
     }
@@ -68,7 +68,7 @@ fn show_file(file: &Path, args: &ShowArgs) -> Result<(), Fault> {
     print(&(serde_json::to_string(&shown).map_err(failed)? + "\n"))
 }
 
-fn show_running(args: &ShowArgs) -> Result<(), Fault> {
+fn show_running(args: &ShowArgs) -> Result<(), CliError> {
     let format = (args.format == Format::Yaml).then_some("yaml");
     let changed = args.changed.then_some("true");
     let query = [("changed", changed), ("rule", args.rule.as_deref()), ("format", format)];

@@ -1,17 +1,17 @@
-//! What is for trying things: certificates, a backend, a client.
+//! Arguments and entry points of `certs`, `backend-server` and `client`.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use clap::Args;
 use crate::base::{Endpoint, drain_signal, parse_duration};
-use crate::net::reader_gone;
-use crate::net::tls::{CertificateFiles, Terminator};
 use crate::cli::backend_server::{self, Backend, Mode};
 use crate::cli::certs::{self, CertsOptions};
 use crate::cli::client::{self, Credentials};
+use crate::net::reader_gone;
+use crate::net::tls::{CertificateFiles, Terminator};
+use clap::Args;
 
-use super::console::{Fault, block_on, failed, print, stop_signal};
+use super::console::{CliError, block_on, failed, print, stop_signal};
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct CertsArgs {
@@ -113,7 +113,7 @@ pub(super) fn listen_address(text: &str) -> Result<SocketAddr, &'static str> {
     text.parse().map_err(|_| "expected an address and port, for example `127.0.0.1:8081`")
 }
 
-/// From one time to another, in milliseconds.
+/// A range of durations, in milliseconds.
 type Times = std::ops::RangeInclusive<u64>;
 
 fn times(text: &str) -> Result<Times, String> {
@@ -124,12 +124,14 @@ fn times(text: &str) -> Result<Times, String> {
     let (from, to) = text.split_once("..").unwrap_or((text, text));
     let times = ms(from)?..=ms(to)?;
     if times.is_empty() {
-        return Err("the range ends before it starts; expected a value such as `200ms..1s`".to_owned());
+        return Err(
+            "the range ends before it starts; expected a value such as `200ms..1s`".to_owned()
+        );
     }
     Ok(times)
 }
 
-pub(super) fn make_certs(args: CertsArgs) -> Result<(), Fault> {
+pub(super) fn make_certs(args: CertsArgs) -> Result<(), CliError> {
     let CertsArgs { dir, clients, named, server_names, days, wrong_ca, force } = args;
     let options = CertsOptions { dir, clients, server_names, days, wrong_ca, force };
     print(&match named.is_empty() {
@@ -138,13 +140,13 @@ pub(super) fn make_certs(args: CertsArgs) -> Result<(), Fault> {
     })
 }
 
-pub(super) fn backend(args: &BackendArgs) -> Result<(), Fault> {
+pub(super) fn backend(args: &BackendArgs) -> Result<(), CliError> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     runtime.map_err(failed)?.block_on(async {
         let tls = backend_tls(args)?;
         let bind = |error| {
-            let remedy = "choose another `--listen`";
-            Fault::Failed(format!("cannot listen on {}: {error}; {remedy}", args.listen))
+            let hint = "choose another `--listen`";
+            CliError::Failed(format!("cannot listen on {}: {error}; {hint}", args.listen))
         };
         let listener = tokio::net::TcpListener::bind(args.listen).await.map_err(bind)?;
         let address = listener.local_addr().map_err(bind)?;
@@ -162,7 +164,7 @@ pub(super) fn backend(args: &BackendArgs) -> Result<(), Fault> {
         let stopped = stop_signal().map_err(failed)?;
         print(&format!("backend {name} listening on {address} ({what}{over})\n"))?;
         let proxy_protocol = args.proxy_protocol;
-        // A closed stdout must make no difference to the clients.
+        // A closed stdout must not affect clients.
         let print_line = Box::new(|line: &str| drop(print(&format!("{line}\n"))));
         let backend = Backend { name, mode, tls, proxy_protocol, print: print_line };
         let (_signal, drain) = drain_signal();
@@ -174,13 +176,13 @@ pub(super) fn backend(args: &BackendArgs) -> Result<(), Fault> {
     })
 }
 
-fn backend_tls(args: &BackendArgs) -> Result<Option<Terminator>, Fault> {
+fn backend_tls(args: &BackendArgs) -> Result<Option<Terminator>, CliError> {
     let (Some(cert), Some(key)) = (args.cert.clone(), args.key.clone()) else { return Ok(None) };
     let files = CertificateFiles { cert, key, ocsp: None };
     backend_server::terminator(files, args.client_ca.clone()).map(Some).map_err(failed)
 }
 
-pub(super) fn run_client(args: ClientArgs) -> Result<(), Fault> {
+pub(super) fn run_client(args: ClientArgs) -> Result<(), CliError> {
     let ClientArgs { connect, id, certs, ca, server_name, plain, count, interval, .. } = args;
     let name = id.clone().unwrap_or_else(|| "client".to_owned());
     let pair = args.cert.zip(args.key);
@@ -195,13 +197,13 @@ pub(super) fn run_client(args: ClientArgs) -> Result<(), Fault> {
                 () = reader_gone() => {}
             }
         };
-        // What was under way when the reader went makes no difference to the server.
+        // Ignore write errors: `reader_gone` stops the client if stdout is closed.
         let print_line = |line: &str| drop(print(&format!("{line}\n")));
         client::run(&options, stopped, &print_line).await.map_err(failed)
     })??;
     print(&summary.to_string())?;
     match summary.replies() {
-        0 => Err(Fault::Failed("no reply received".to_owned())),
+        0 => Err(CliError::Failed("no reply received".to_owned())),
         _ => Ok(()),
     }
 }

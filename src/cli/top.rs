@@ -1,10 +1,10 @@
-//! `tidegate top`: the overview of the cluster in a terminal, anew every second.
+//! `tidegate top`: a terminal view of the cluster, refreshed every second.
 
+mod actions;
 mod columns;
 mod keys;
 mod levels;
 mod lists;
-mod actions;
 mod rows;
 mod screen;
 mod state;
@@ -16,29 +16,29 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::{sleep, spawn};
 use std::time::Duration;
 
-use clap::Args;
-use ratatui::DefaultTerminal;
-use ratatui::crossterm::event::{self, KeyEvent, KeyEventKind};
-use ratatui::crossterm::style::force_color_output;
 use crate::admin::Client;
 use crate::admin::api_types::{Event, Events};
 use crate::admin::client::ClientError;
 use crate::admin::overview::Overview;
 use crate::admin::tables::reloaded;
+use clap::Args;
+use ratatui::DefaultTerminal;
+use ratatui::crossterm::event::{self, KeyEvent, KeyEventKind};
+use ratatui::crossterm::style::force_color_output;
 
-use super::console::{Fault, block_on, failed, is_dumb};
 use super::admin_api::{NodeArgs, client};
-use keys::{Wish, press};
-use actions::Order;
+use super::console::{CliError, block_on, failed, is_dumb};
+use actions::Action;
+use keys::{Effect, press};
 use state::State;
-use terminal::{Signal, redraw, suspend, take_again, watch_signals};
+use terminal::{Signal, redraw, reinitialize, suspend, watch_signals};
 
-/// Between two tries of a node that does not answer.
-const AGAIN: Duration = Duration::from_secs(1);
-/// How long a node may hold the question for the next events.
-const WAIT: Duration = Duration::from_secs(20);
-/// How long it may take beyond that: it asks its peers.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// Delay before retrying a node that did not respond.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Duration of a long poll for new events.
+const LONG_POLL: Duration = Duration::from_secs(20);
+/// Time allowed beyond the long poll, because the node queries its peers.
+const POLL_GRACE: Duration = Duration::from_secs(10);
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct TopArgs {
@@ -46,48 +46,49 @@ pub(super) struct TopArgs {
     node: NodeArgs,
 }
 
-/// What the threads beside the screen tell it.
-enum News {
+/// A message from a background thread to the UI loop.
+enum Message {
     Key(KeyEvent),
-    /// The terminal has another size.
+    /// The terminal was resized.
     Resized,
     Signal(Signal),
     Overview(Result<Box<Overview>, String>),
     Events(Vec<Event>),
-    Done(Result<String, ClientError>, Order),
-    /// No more keys will come.
+    Done(Result<String, ClientError>, Action),
+    /// Keyboard input has ended.
     Closed,
 }
 
-pub(super) fn top(args: &TopArgs) -> Result<(), Fault> {
+pub(super) fn top(args: &TopArgs) -> Result<(), CliError> {
     if is_dumb() || !(io::stdout().is_terminal() && io::stdin().is_terminal()) {
         let what = "`top` needs a terminal (`ssh -t`, `docker exec -it`); for one-time output, use \
              `tidegate status`, `rules` or `backends`";
-        return Err(Fault::Usage(what.to_owned()));
+        return Err(CliError::Usage(what.to_owned()));
     }
     let client = client(&args.node)?;
-    // Asked once before the screen is taken, so that a wrong address is told as by other commands.
+    // Query once before entering the alternate screen, so that a wrong address produces a normal
+    // error message.
     let first = block_on(overview(&client))?.map_err(failed)?;
-    let (sender, news) = channel();
-    let beside = |work: fn(&Client, &Sender<News>)| {
+    let (sender, message) = channel();
+    let spawn_worker = |work: fn(&Client, &Sender<Message>)| {
         let (client, sender) = (client.clone(), sender.clone());
         spawn(move || work(&client, &sender));
     };
-    beside(|_, sender| {
-        // A terminal whose signals cannot be watched is restored by all other ways.
-        let _ = watch_signals(|signal| sender.send(News::Signal(signal)).is_ok());
+    spawn_worker(|_, sender| {
+        // Without signal handlers, the terminal is still restored on every other exit path.
+        let _ = watch_signals(|signal| sender.send(Message::Signal(signal)).is_ok());
     });
-    beside(watch_overview);
-    beside(watch_events);
-    // Restores the terminal in a panic as well.
+    spawn_worker(watch_overview);
+    spawn_worker(watch_events);
+    // This also installs a panic hook that restores the terminal.
     let mut terminal = ratatui::try_init().map_err(failed)?;
-    beside(|_, sender| read_keys(sender));
+    spawn_worker(|_, sender| read_keys(sender));
     let mut state = State::new(first);
     state.colored = std::env::var_os("NO_COLOR").is_none_or(|set| set.is_empty());
-    // crossterm would heed it by resetting bold and reversed text with every colour that it leaves out.
+    // With `NO_COLOR`, crossterm would reset bold and reverse video at every omitted color.
     force_color_output(true);
-    let done = run(&mut terminal, state, &client, &sender, &news);
-    // Its cursor is shown again when it is dropped.
+    let done = run(&mut terminal, state, &client, &sender, &message);
+    // Dropping the terminal shows the cursor again.
     drop(terminal);
     ratatui::restore();
     done.map_err(failed)
@@ -97,50 +98,52 @@ fn run(
     terminal: &mut DefaultTerminal,
     mut state: State,
     client: &Client,
-    sender: &Sender<News>,
-    news: &Receiver<News>,
+    sender: &Sender<Message>,
+    message: &Receiver<Message>,
 ) -> io::Result<()> {
     loop {
         terminal.draw(|frame| screen::draw(frame, &mut state))?;
-        // All that has come meanwhile is drawn at once.
-        let Ok(first) = news.recv() else { return Ok(()) };
-        for news in std::iter::once(first).chain(news.try_iter()) {
-            match news {
-                News::Key(key) => match press(&mut state, key) {
-                    Some(Wish::Quit) => return Ok(()),
-                    Some(Wish::Suspend) => suspend(terminal)?,
-                    Some(Wish::Redraw) => redraw(terminal)?,
-                    Some(Wish::Order(order)) => carry_out(client.clone(), order, sender.clone()),
+        // Handle all pending messages before the next redraw.
+        let Ok(first) = message.recv() else { return Ok(()) };
+        for message in std::iter::once(first).chain(message.try_iter()) {
+            match message {
+                Message::Key(key) => match press(&mut state, key) {
+                    Some(Effect::Quit) => return Ok(()),
+                    Some(Effect::Suspend) => suspend(terminal)?,
+                    Some(Effect::Redraw) => redraw(terminal)?,
+                    Some(Effect::Action(action)) => {
+                        run_action(client.clone(), action, sender.clone())
+                    }
                     None => {}
                 },
-                News::Signal(Signal::End) | News::Closed => return Ok(()),
-                News::Signal(Signal::GoneOn) => take_again(terminal)?,
-                News::Overview(overview) => state.take(overview),
-                News::Events(events) => state.take_events(events),
-                News::Done(done, order) => state.done(done, order),
-                News::Resized => {}
+                Message::Signal(Signal::End) | Message::Closed => return Ok(()),
+                Message::Signal(Signal::Resumed) => reinitialize(terminal)?,
+                Message::Overview(overview) => state.update(overview),
+                Message::Events(events) => state.add_events(events),
+                Message::Done(done, action) => state.done(done, action),
+                Message::Resized => {}
             }
         }
     }
 }
 
-fn read_keys(sender: &Sender<News>) {
+fn read_keys(sender: &Sender<Message>) {
     loop {
-        let news = match event::read() {
-            Ok(event::Event::Key(key)) if key.kind != KeyEventKind::Release => News::Key(key),
-            Ok(event::Event::Resize(..)) => News::Resized,
+        let message = match event::read() {
+            Ok(event::Event::Key(key)) if key.kind != KeyEventKind::Release => Message::Key(key),
+            Ok(event::Event::Resize(..)) => Message::Resized,
             Ok(_) => continue,
-            Err(_) => News::Closed,
+            Err(_) => Message::Closed,
         };
-        let closed = matches!(news, News::Closed);
-        if sender.send(news).is_err() || closed {
+        let closed = matches!(message, Message::Closed);
+        if sender.send(message).is_err() || closed {
             return;
         }
     }
 }
 
-/// The node answers with its next overview, so this asks once a second.
-fn watch_overview(client: &Client, sender: &Sender<News>) {
+/// Polls the overview. The node holds each request until its next overview, once per second.
+fn watch_overview(client: &Client, sender: &Sender<Message>) {
     loop {
         let overview = match block_on(overview(client)) {
             Ok(Ok(overview)) => Ok(Box::new(overview)),
@@ -148,11 +151,11 @@ fn watch_overview(client: &Client, sender: &Sender<News>) {
             Err(_) => Err("cannot query the node".to_owned()),
         };
         let failed = overview.is_err();
-        if sender.send(News::Overview(overview)).is_err() {
+        if sender.send(Message::Overview(overview)).is_err() {
             return;
         }
         if failed {
-            sleep(AGAIN);
+            sleep(RETRY_DELAY);
         }
     }
 }
@@ -161,32 +164,33 @@ async fn overview(client: &Client) -> Result<Overview, ClientError> {
     client.view::<Overview>("/api/v1/overview").await.map(|(_, overview)| overview)
 }
 
-/// Those of the last day, then each as it happens. A node that has restarted goes on where it was.
-fn watch_events(client: &Client, sender: &Sender<News>) {
-    let client = client.clone().with_timeout(WAIT + PATIENCE);
-    let mut place = "since=24h".to_owned();
+/// Fetches the last day's events, then follows new ones. The cursor stays valid if the node
+/// restarts.
+fn watch_events(client: &Client, sender: &Sender<Message>) {
+    let client = client.clone().with_timeout(LONG_POLL + POLL_GRACE);
+    let mut position = "since=24h".to_owned();
     loop {
-        let path = format!("/api/v1/events?{place}");
+        let path = format!("/api/v1/events?{position}");
         let Ok(Ok((_, events))) = block_on(client.view::<Events>(&path)) else {
-            sleep(AGAIN);
+            sleep(RETRY_DELAY);
             continue;
         };
-        place = format!("after={}&wait={}s", events.next, WAIT.as_secs());
-        if sender.send(News::Events(events.events)).is_err() {
+        position = format!("after={}&wait={}s", events.next, LONG_POLL.as_secs());
+        if sender.send(Message::Events(events.events)).is_err() {
             return;
         }
     }
 }
 
-/// Has the node carry out what was confirmed, beside the screen.
-fn carry_out(client: Client, order: Order, sender: Sender<News>) {
+/// Runs a confirmed action on a background thread.
+fn run_action(client: Client, action: Action, sender: Sender<Message>) {
     spawn(move || {
         let done = block_on(async {
-            let Some((kind, body)) = order.command() else {
+            let Some((kind, body)) = action.command() else {
                 let config = client.reload().await?;
                 return Ok(match &config.error {
-                    Some(faults) if !config.ok => {
-                        format!("rejected; the previous configuration stays active:\n{faults}")
+                    Some(errors) if !config.ok => {
+                        format!("rejected; the previous configuration stays active:\n{errors}")
                     }
                     _ => reloaded(&config),
                 });
@@ -194,8 +198,8 @@ fn carry_out(client: Client, order: Order, sender: Sender<News>) {
             client.run_command(kind, &body).await
         });
         if let Ok(done) = done {
-            // The screen may be gone.
-            let _ = sender.send(News::Done(done, order));
+            // The UI may have exited.
+            let _ = sender.send(Message::Done(done, action));
         }
     });
 }

@@ -1,23 +1,23 @@
-//! Users of this machine, by whose rights `tidegate check` can read.
+//! Looks up local users and switches to one, for `check --as` and `init`.
 
 use std::fs;
 
 use crate::net::become_user;
 
-/// A user's numbers.
+/// A user's UID and groups.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct User {
     pub(super) id: u32,
     pub(super) group: u32,
-    /// The groups that it is a member of besides.
+    /// Supplementary groups.
     pub(super) groups: Vec<u32>,
 }
 
-/// Gives this process the rights of the user `name` for good.
+/// Permanently switches this process to the user `name`.
 ///
 /// # Errors
-/// There is none, or this process is not root's, in words.
-pub(super) fn take_rights(name: &str) -> Result<(), String> {
+/// The user does not exist, or this process is not root.
+pub(super) fn switch_to_user(name: &str) -> Result<(), String> {
     let read = |path: &str| {
         fs::read_to_string(path).map_err(|error| format!("cannot read {path}: {error}"))
     };
@@ -29,7 +29,7 @@ pub(super) fn take_rights(name: &str) -> Result<(), String> {
         .map_err(|error| format!("cannot switch to user `{name}`: {error}; `--as` requires root"))
 }
 
-/// The user `name` of this machine, if there is one.
+/// Looks up the user `name`, without supplementary groups.
 pub(super) fn user_named(name: &str) -> Option<User> {
     find(name, &fs::read_to_string("/etc/passwd").ok()?, "")
 }
@@ -68,17 +68,19 @@ tidegate:x:997:
 ";
 
     #[test]
-    fn a_user_has_its_own_group_and_those_it_is_a_member_of() {
+    fn lookup_returns_primary_and_supplementary_groups() {
         let user = User { id: 998, group: 997, groups: vec![110] };
         assert_eq!(find("tidegate", PASSWD, GROUP), Some(user));
         assert_eq!(find("broken", PASSWD, GROUP), None);
         assert_eq!(find("nobody", PASSWD, GROUP), None);
-        assert!(take_rights("no such user").unwrap_err().contains("user `no such user` not found"));
+        assert!(
+            switch_to_user("no such user").unwrap_err().contains("user `no such user` not found")
+        );
     }
 
     proptest! {
         #[test]
-        fn no_text_is_a_panic(name in ".*", passwd in "[a:,0-9\n]*", group in "[a:,0-9\n]*") {
+        fn parsing_never_panics(name in ".*", passwd in "[a:,0-9\n]*", group in "[a:,0-9\n]*") {
             let _ = (find(&name, &passwd, &group), find("a", &passwd, &group));
         }
     }

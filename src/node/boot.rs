@@ -1,4 +1,4 @@
-//! From a plan to a running node.
+//! Starts a node from a plan, and applies later plans.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -15,12 +15,12 @@ use super::expiry::watch_expiry;
 use super::instance::Node;
 use super::listeners::{ControlListener, ListenError};
 use super::overlay;
-use super::overrides::{close_cut, maintain_backends, maintain_bans_and_drains};
+use super::overrides::{close_cut_connections, maintain_backends, maintain_bans_and_drains};
 use super::overview::record_traffic;
-use super::peer_calls::answer_peers;
+use super::peer_calls::serve_peer_queries;
 use super::reload_status::ReloadStatus;
+use super::round_robin::round_robin_start;
 use super::tickets::rotate_tickets;
-use super::round_robin::first_turn;
 use crate::admin::{self, ServerPlan};
 use crate::balance::LoadTable;
 use crate::base::events::EventKind;
@@ -39,7 +39,7 @@ use crate::net::{ResolveError, Resolver, port_in_use};
 use crate::proxy::{Snapshot, Workers};
 use crate::traffic::{Bans, LimiterRegistry, PermitStore, SharedPacers};
 
-/// Why a node did not start.
+/// An error that prevents a node from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum BootError {
     /// A rule's listener.
@@ -54,10 +54,10 @@ pub enum BootError {
     Admin {
         /// `admin.listen`.
         address: std::net::SocketAddr,
-        /// The system's answer.
+        /// The error from `bind`.
         error: std::io::Error,
     },
-    /// The listener for probes.
+    /// The health endpoint's listener.
     #[error("`admin.health_endpoint`: {0}")]
     Health(ListenError),
     /// Name resolution.
@@ -69,17 +69,18 @@ pub enum BootError {
     /// The worker threads.
     #[error("cannot start workers: {0}")]
     Workers(std::io::Error),
-    /// What the rules are built from.
+    /// Building the rules.
     #[error(transparent)]
     Build(#[from] build::BuildError),
 }
 
 impl Node {
-    /// Starts a node and waits until it serves: first checks done, listeners bound. Must be called
-    /// on the control runtime, where checks, names and admin then run.
+    /// Starts a node and returns once the initial health checks are done and the listeners are
+    /// open. Must be called on the control runtime, which then runs health checks, DNS and the
+    /// admin API.
     ///
     /// # Errors
-    /// Something that the plan needs is refused by the system; nothing keeps running then.
+    /// A resource that the plan needs is unavailable. Nothing keeps running in that case.
     pub async fn start(plan: Plan) -> Result<Arc<Node>, BootError> {
         let started = time::now();
         let resolver = Resolver::from_system()?;
@@ -93,7 +94,7 @@ impl Node {
         let sockets = SocketRegistry::default();
         let (digest, digest_view) = publish_and_view(plan.digest.clone());
 
-        // The admin address first: probes should be answered from the start.
+        // Bind the admin address first, so that probes get a response during startup.
         let address = plan.admin.listen;
         let admin_listener = ControlListener::admin(&sockets, address)
             .map_err(|error| BootError::Admin { address, error })?;
@@ -140,8 +141,8 @@ impl Node {
             Some(cluster) => cluster.vote_source(),
             None => Arc::new(NoVotes),
         };
-        // The same on every node: the salt of the keys, or a hash of the label where gossip is
-        // plaintext.
+        // The salt must be equal on every node, so it comes from the key file, or from the label if
+        // gossip is unencrypted.
         let salt = plan.cluster.as_ref().map_or(0, |cluster| match &cluster.keys {
             Some(keys) => keys.ring.salt(),
             None => stable_hash(0, cluster.label.as_bytes()),
@@ -166,7 +167,7 @@ impl Node {
             events: event_sink,
             salt,
             secret: rand::random(),
-            first_turn: first_turn(plan.cluster.as_ref(), rand::random()),
+            round_robin_start: round_robin_start(plan.cluster.as_ref(), rand::random()),
         };
 
         let (signal, drain) = drain_signal();
@@ -204,44 +205,46 @@ impl Node {
             drain: signal,
             leave_request: tokio::sync::Notify::new(),
             reload_request: tokio::sync::Notify::new(),
-            takes_reloads: AtomicBool::new(false),
-            came_by_pipe: AtomicBool::new(false),
+            accepts_reloads: AtomicBool::new(false),
+            config_from_pipe: AtomicBool::new(false),
             keys_fault: Mutex::new(None),
             certificates_fault: Mutex::new(None),
             last_good_writes: DiskWrites::default(),
             refused_files: Mutex::default(),
             reloading: tokio::sync::Mutex::default(),
             traffic: Mutex::default(),
-            fault_times: Mutex::default(),
+            problem_times: Mutex::default(),
             overviews: Mutex::default(),
             admin: Mutex::default(),
         });
         if let Some(listener) = health_listener {
             let sources = Arc::new(AdminView(Arc::downgrade(&node)));
-            let serving = listener.serve(drain.clone(), move |listener, drain| admin::serve_readiness(listener, sources, drain));
+            let serving = listener.serve(drain.clone(), move |listener, drain| {
+                admin::serve_readiness(listener, sources, drain)
+            });
             node.admin.lock().push(spawn_supervised("health endpoint", serving));
         }
         node.serve_admin(admin_listener, drain);
-        let answering = answer_peers(Arc::downgrade(&node), questions);
+        let answering = serve_peer_queries(Arc::downgrade(&node), questions);
         node.tasks.lock().push(spawn_supervised("peer calls", answering));
-        let closing = close_cut(Arc::downgrade(&node), Arc::clone(&node.rule_deps.cut));
+        let closing = close_cut_connections(Arc::downgrade(&node), Arc::clone(&node.rule_deps.cut));
         node.tasks.lock().push(spawn_supervised("cuts", closing));
         if node.cluster.is_none() {
             let rotation = rotate_tickets(&node.rule_deps.tickets);
             node.tasks.lock().push(spawn_supervised("tickets", rotation));
         }
-        // Bans that were kept on disk hold before the first connection is served.
+        // Enforce persisted bans before the first connection is served.
         node.publish_bans();
         if let Err(error) = node.apply_plan(node.boot_plan.clone()).await {
-            // Peers may know this node already; they should see it leave, not fail.
+            // Peers may already know this node, and should see it leave rather than fail.
             if let Some(cluster) = &node.cluster {
                 cluster.leave().await;
             }
-            // Its addresses are free when this returns: another plan may be tried.
+            // Release all addresses before returning, because the caller may try another plan.
             node.drain.advance(Draining::Over);
             let listeners = std::mem::take(&mut *node.admin.lock());
             for listener in listeners {
-                // They end within a second or so.
+                // The servers stop within about a second.
                 let _ = listener.await;
             }
             return Err(error);
@@ -261,10 +264,10 @@ impl Node {
         Ok(node)
     }
 
-    /// Builds the snapshot of `plan`, waits for the first checks of new backends, binds new
-    /// listeners, publishes. An error leaves everything as it was.
+    /// Builds a snapshot from `plan`, binds new listeners, waits for the first health checks of new
+    /// backends, and publishes the snapshot. On error, nothing changes.
     pub(super) async fn apply_plan(&self, plan: Plan) -> Result<(), BootError> {
-        // One at a time: the lock is the order of reloads.
+        // This lock serializes reloads.
         let mut listeners = self.listeners.lock().await;
         let previous = self.snapshot.current();
         let bound = {
@@ -286,11 +289,12 @@ impl Node {
     }
 
     fn serve_admin(self: &Arc<Self>, listener: ControlListener, drain: DrainWatch) {
-        // Weak: a node must not keep itself alive through its own admin listener.
+        // A strong reference would let the admin server keep the node alive.
         let sources = Arc::new(AdminView(Arc::downgrade(self)));
         let AdminPlan { token, trusted_origins, .. } = self.boot_plan.admin.clone();
         let plan = ServerPlan { trusted_origins, ..ServerPlan::new(token) };
-        let serving = listener.serve(drain, move |listener, drain| admin::serve(plan, listener, sources, drain));
+        let serving = listener
+            .serve(drain, move |listener, drain| admin::serve(plan, listener, sources, drain));
         self.admin.lock().push(spawn_supervised("admin", serving));
     }
 
@@ -308,11 +312,11 @@ impl Node {
         );
         let version = env!("CARGO_PKG_VERSION");
         self.tell(EventKind::NodeStarted, format!("{} started, version {version}", self.name));
-        self.tell_expiring();
+        self.emit_expiry_events();
     }
 }
 
-/// The writer of this node's overrides: unique, also among former starts of this node.
+/// Creates the writer ID for this node's overrides. It is unique across nodes and restarts.
 fn new_actor() -> Actor {
     Actor { node: NodeId(rand::random()), boot: BootId::new(0) }
 }

@@ -1,5 +1,5 @@
-//! From a plan and the previous snapshot to the next one. What did not change is carried over with
-//! its state.
+//! Builds the next snapshot from a plan. Unchanged parts of the previous snapshot are reused with
+//! their state.
 
 use std::io;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ use crate::upstream::{Pool, PoolDeps, PoolPlan};
 mod auth;
 mod http;
 
-/// What the rules of one node are built from; lives as long as the node.
+/// Node-wide services that rules are built from. They persist across reloads.
 pub(super) struct RuleDeps {
     pub(super) resolver: Resolver,
     pub(super) verdicts: Arc<LocalVerdicts>,
@@ -38,35 +38,35 @@ pub(super) struct RuleDeps {
     pub(super) limiters: Arc<LimiterRegistry>,
     pub(super) permits: Arc<PermitStore>,
     pub(super) pacers: Arc<SharedPacers>,
-    /// Notified when live connections to a backend are cut.
+    /// Notified when connections to a backend must be closed.
     pub(super) cut: Arc<Notify>,
     /// The secrets of session tickets.
     pub(super) tickets: Arc<TicketKeys>,
     /// The keys of sticky cookies.
     pub(super) cookie_keys: Arc<CookieKeys>,
-    /// Where passwords are verified.
+    /// The threads that verify password hashes.
     pub(super) passwords: Arc<PasswordThreads>,
-    /// The same on every node of the cluster, so that keys hash alike.
+    /// Equal on every node of the cluster, so that keys hash to the same values.
     pub(super) salt: u64,
-    /// Known to this node alone, so that no client can aim at a slot of its tables.
+    /// Private to this node, so that clients cannot force hash collisions.
     pub(super) secret: u64,
-    /// The place at which round robin begins.
-    pub(super) first_turn: u32,
-    /// Is told what becomes of backends.
+    /// The index at which round robin starts.
+    pub(super) round_robin_start: u32,
+    /// Receives backend events.
     pub(super) events: EventSink,
 }
 
-/// The snapshot that `plan` asks for. New pools begin their checks; the old ones go on until
-/// [`close_replaced`], so that nothing has to be undone when the new snapshot is not published.
+/// Builds the snapshot for `plan`. New pools start their health checks, and old pools keep running
+/// until [`close_replaced`], so discarding the new snapshot needs no rollback.
 ///
 /// # Errors
-/// The access log cannot be opened.
+/// The access log cannot be opened, or a rule's TLS or routes are invalid.
 pub(super) fn snapshot(
     plan: &Plan,
     previous: &Snapshot,
     deps: &RuleDeps,
 ) -> Result<Snapshot, BuildError> {
-    // Before the pools, whose checks would begin.
+    // Do everything that can fail before any pool starts its health checks.
     let tls = plan.rules.iter().map(|rule| rule_tls(rule, previous, deps));
     let tls = tls.collect::<Result<Vec<_>, _>>()?;
     let access_log =
@@ -80,7 +80,7 @@ pub(super) fn snapshot(
     Ok(Snapshot::new(rules, plan.tcp, access_log))
 }
 
-/// Why a plan cannot be built.
+/// An error in building a snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum BuildError {
     /// The access log.
@@ -94,7 +94,7 @@ pub enum BuildError {
     Http {
         /// The rule.
         rule: RuleName,
-        /// What is wrong.
+        /// The cause.
         error: HttpFault,
     },
     /// A rule's TLS.
@@ -102,7 +102,7 @@ pub enum BuildError {
     Tls {
         /// The rule.
         rule: RuleName,
-        /// What is wrong with its TLS.
+        /// The cause.
         error: SetupError,
     },
 }
@@ -129,8 +129,8 @@ fn rule_tls(
     Ok(Some(Arc::new(made)))
 }
 
-/// All that decides whether a session may be resumed: tickets are valid only in the context they
-/// were made in.
+/// Hashes every setting that affects whether a session may be resumed. A ticket is valid only in
+/// the context that issued it.
 fn ticket_context(plan: &RulePlan, tls: &TlsPlan) -> Vec<u8> {
     let mut context = format!("{}\n{:?}\n", plan.name, plan.authorization).into_bytes();
     if let TlsMode::Terminate(TerminatePlan { clients: Some(clients), .. }) = &tls.mode {
@@ -152,7 +152,7 @@ fn build_rule(
     if let Some(old) = old.filter(|old| old.plan == *plan) {
         return Ok(Arc::clone(old));
     }
-    // Each part depends on its own piece of the plan, and is kept where that piece is unchanged.
+    // Each component is reused if its part of the plan is unchanged.
     let same = |part: fn(&RulePlan, &RulePlan) -> bool| old.filter(|old| part(&old.plan, plan));
     let prefix = ipv6_prefix(plan);
     let pool = match same(|old, new| old.pool == new.pool && same_queue_access(old, new)) {
@@ -199,7 +199,7 @@ fn build_rule(
     }))
 }
 
-/// The present time by both clocks.
+/// The current monotonic and wall-clock time.
 fn clock_origin() -> ClockOrigin {
     ClockOrigin { at: time::now(), unix_ms: time::unix_ms() }
 }
@@ -208,7 +208,7 @@ fn ipv6_prefix(plan: &RulePlan) -> u8 {
     plan.rate_limit.as_ref().map_or(IPV6_PREFIX, |limit| limit.ipv6_prefix)
 }
 
-/// Whether both plans group connections into clients alike.
+/// Whether both plans group addresses into clients in the same way.
 fn same_clients(old: &RulePlan, new: &RulePlan) -> bool {
     ipv6_prefix(old) == ipv6_prefix(new)
 }
@@ -224,7 +224,7 @@ fn start(plan: &PoolPlan, previous: Option<&Pool>, deps: &RuleDeps) -> Arc<Pool>
         circuits: Arc::clone(&deps.circuits),
         events: deps.events.clone(),
     };
-    let seed = u64::from(deps.first_turn) << 32 | u64::from(rand::random::<u32>());
+    let seed = u64::from(deps.round_robin_start) << 32 | u64::from(rand::random::<u32>());
     let pool = Pool::start(plan.clone(), pool_deps, previous, seed);
     pool.wake_on_cut(Arc::clone(&deps.cut));
     pool
@@ -272,23 +272,23 @@ fn access_log(
     }
 }
 
-/// Whether connections in the queue may keep waiting: which backends each may use is computed again
-/// only when the pool is replaced.
+/// Whether queued connections can keep waiting. The backends that each may use are recomputed only
+/// when the pool is replaced.
 fn same_queue_access(old: &RulePlan, new: &RulePlan) -> bool {
     let routes = |plan: &RulePlan| plan.tls.as_ref().map(|tls| tls.routes.clone());
     old.pool.queue.size == 0 || old.authorization == new.authorization && routes(old) == routes(new)
 }
 
-/// Waits until every backend that is new in `next` had its first check: no longer than one check
-/// may take.
+/// Waits for the first health check of every new backend in `next`, which takes at most one check
+/// timeout.
 pub(super) async fn first_checks(next: &Snapshot, previous: &Snapshot) {
-    // They began together when the pools were started, so waiting in turn is waiting for all.
+    // The checks already run concurrently, so awaiting them in sequence adds no time.
     for pool in pools_only_in(next, previous) {
         pool.first_checks().await;
     }
 }
 
-/// Ends the checks of pools that `next` no longer uses.
+/// Stops the health checks of pools that `next` no longer uses.
 pub(super) fn close_replaced(next: &Snapshot, previous: &Snapshot) {
     for pool in pools_only_in(previous, next) {
         pool.close();
@@ -351,7 +351,7 @@ mod tests {
             passwords: Arc::default(),
             salt: 0,
             secret: 0,
-            first_turn: 0,
+            round_robin_start: 0,
             events: EventSink::default(),
         }
     }
@@ -373,7 +373,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn counts_of_clients_start_over_only_when_the_grouping_of_clients_changes() {
+    async fn client_counters_reset_only_when_the_ipv6_prefix_changes() {
         let deps = rule_deps();
         let first = snapshot(&plan(64), &Snapshot::empty(), &deps).unwrap();
         let kept = |next: &Snapshot| {

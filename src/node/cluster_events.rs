@@ -1,4 +1,4 @@
-//! Reading the events of the whole cluster, and waiting for the next ones.
+//! Reads the events of the whole cluster, with long polling.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,21 +13,21 @@ use crate::admin::api_types::Events;
 use crate::admin::event_query::EventQuery;
 use crate::base::{Draining, time};
 
-/// Between two times that the nodes are asked for a follower who waits.
-const AGAIN: Duration = Duration::from_secs(1);
+/// Interval between queries to the nodes during a long poll.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Node {
-    /// What a peer's follower lacks of this node's own events.
-    pub(super) fn own_events(&self, after: &str) -> Result<Box<RawValue>, String> {
+    /// Returns this node's events after the cursor `after`, for a peer.
+    pub(super) fn local_events(&self, after: &str) -> Result<Box<RawValue>, String> {
         let cursor = after.parse::<Cursor>().map_err(|error| error.to_string())?;
         let events = self.events.lock().read(time::now(), &cursor);
         to_raw_value(&events).map_err(|error| error.to_string())
     }
 
-    /// Events of all nodes; with `wait`, as soon as there are any.
+    /// Returns the events of all nodes. If there are none, waits up to `query.wait` for one.
     ///
     /// # Errors
-    /// `after` is none that a node gave out.
+    /// `after` is not a valid cursor.
     pub(super) async fn cluster_events(
         self: &Arc<Self>,
         query: &EventQuery,
@@ -36,35 +36,35 @@ impl Node {
             Some(after) => after.parse::<Cursor>().map_err(|error| error.to_string())?,
             None => Cursor::since(time::unix_ms().saturating_sub(query.since.as_millis() as u64)),
         };
-        let mut begins = query.after.is_none();
+        let mut first_read = query.after.is_none();
         let until = time::now() + query.wait;
         let (mut draining, mut over) = (self.draining.subscribe(), self.drain.watch());
-        let (mut left_off, mut ends) = (0, false);
+        let (mut left_off, mut shutting_down) = (0, false);
         loop {
-            let again = time::now() + AGAIN;
+            let next_poll = time::now() + POLL_INTERVAL;
             let question = Question::Events { after: cursor.to_string() };
-            // The peers may take longer than this node has left.
-            let answers = match ends {
-                true => self.ask_itself::<NodeEvents>(&question).await,
+            // During shutdown, there is no time left to wait for peers.
+            let responses = match shutting_down {
+                true => self.query_local::<NodeEvents>(&question).await,
                 false => self.ask_all(&question).await,
             };
-            let any_new = || answers.nodes.iter().any(|node| node.answer.has_new());
-            if std::mem::take(&mut begins) && any_new() {
-                // Whoever has just ordered something finds it.
+            let any_new = || responses.nodes.iter().any(|node| node.answer.has_new());
+            if std::mem::take(&mut first_read) && any_new() {
+                // Let recent events settle, so that an operator sees the command they just ran.
                 sleep(SETTLE).await;
                 continue;
             }
-            let mut read = merge(&answers, &cursor, time::unix_ms());
+            let mut read = merge(&responses, &cursor, time::unix_ms());
             read.events.retain(|event| query.wants(&event.kind));
             left_off += read.left_off;
             read.left_off = left_off;
-            if !read.events.is_empty() || again > until || over.stage() == Draining::Over {
+            if !read.events.is_empty() || next_poll > until || over.stage() == Draining::Over {
                 return Ok(read);
             }
-            // Merged from what the cluster's own code wrote, so it is a cursor.
+            // `merge` produced this cursor, so it is valid.
             cursor = read.next.parse::<Cursor>().map_err(|error| error.to_string())?;
-            ends = tokio::select! {
-                () = sleep_until(again.into()) => false,
+            shutting_down = tokio::select! {
+                () = sleep_until(next_poll.into()) => false,
                 Ok(()) = draining.changed() => true,
                 () = over.reached(Draining::Over) => true,
             };

@@ -1,5 +1,5 @@
-//! Commands that come through this node's admin listener, turned into overrides: which backends
-//! each concerns, whether it fits the running configuration, and its effect in words.
+//! Turns admin API commands into overrides: selects the affected backends, validates the command
+//! against the running configuration, and describes its effect.
 
 mod consequences;
 mod scope;
@@ -12,7 +12,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use tokio::time::timeout;
 
-use self::scope::{Meant, NamedPool, list};
+use self::scope::{NamedPool, Scope, list};
 use self::undrain::undrained;
 use super::instance::Node;
 use super::overlay;
@@ -23,16 +23,16 @@ use crate::cluster::overrides::{OverrideKey, OverrideValue, format_client};
 use crate::config::{Plan, is_loop};
 use crate::upstream::PoolPlan;
 
-/// The target of this file's log events, as `log.level` names it.
+/// The log target of this file, which operators may use in `log.level`.
 const LOG: &str = "tidegate::node::orders";
 
-/// How long a command waits for the addresses of a name.
+/// Time allowed for resolving a new backend's hostname.
 const NAME_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The overrides to issue, for how long (`None`: until lifted), and their effect in words.
+/// The overrides to issue, their lifetime (`None` for no expiry), and a description of the effect.
 type PlannedCommand = (Vec<(OverrideKey, OverrideValue)>, Option<Duration>, String);
 
-/// The kind of event that a command is, and its subject.
+/// The event kind and subject that a command produces.
 fn event_of(command: &Command) -> (EventKind, String) {
     let backend = |selector: &BackendSelector| selector.backend.to_string();
     match command {
@@ -47,10 +47,10 @@ fn event_of(command: &Command) -> (EventKind, String) {
 }
 
 impl Node {
-    /// Carries out `command` on every node, and says in words what it did.
+    /// Issues `command` to the whole cluster and returns a description of its effect.
     ///
     /// # Errors
-    /// Why not, in words.
+    /// The command is invalid or conflicts with the running configuration.
     pub(super) async fn run_command(&self, command: Command) -> Result<String, CommandError> {
         let (kind, subject) = event_of(&command);
         let added = match &command {
@@ -67,7 +67,7 @@ impl Node {
             Command::Add { selector, weight } => self.add_backend(&selector, &added, weight)?,
             Command::Remove { selector, keep_last } => self.remove_backend(&selector, keep_last)?,
             Command::SetWeight { selector, weight, keep_last } => {
-                self.weigh_backend(&selector, weight, keep_last)?
+                self.set_backend_weight(&selector, weight, keep_last)?
             }
         };
         for (key, _) in &overrides {
@@ -79,34 +79,35 @@ impl Node {
             }
         }
         let bans = overrides.iter().any(|(key, _)| matches!(key, OverrideKey::Client(_)));
-        let remedy = if bans {
+        let hint = if bans {
             "remove some bans, or ban whole networks instead"
         } else {
             "undrain or remove some backends, or move the changes into the configuration file"
         };
         self.overrides
             .issue(time::now(), time::unix_ms(), &overrides, length)
-            .map_err(|full| CommandError::Conflict(format!("{full}: {remedy}")))?;
-        // Whoever asks this node next sees it: the tasks that follow overrides come a moment later.
+            .map_err(|full| CommandError::Conflict(format!("{full}: {hint}")))?;
+        // Apply the override now, so that the caller's next request sees it. The background tasks
+        // run slightly later.
         match bans {
-            true => self.apply_bans_at_once(),
-            false => self.apply_backends_at_once(),
+            true => self.apply_bans_now(),
+            false => self.apply_backends_now(),
         }
         tracing::info!(target: LOG, "command accepted: {message}");
-        // Told here alone: it is one event, although all nodes follow.
+        // Only the issuing node emits the event, although every node applies the override.
         self.rule_deps.events.tell(kind, subject, &message);
         let lifts = overrides.iter().all(|(_, value)| *value == OverrideValue::Lifted);
-        let forgotten = if lifts { None } else { self.forgets_overrides() };
-        Ok(message + &forgotten.unwrap_or_default())
+        let loss_warning = if lifts { None } else { self.persistence_warning() };
+        Ok(message + &loss_warning.unwrap_or_default())
     }
 
     fn ban(&self, client: IpNet, length: Option<Duration>, cut: bool) -> PlannedCommand {
-        let so_long = match length {
+        let duration = match length {
             Some(length) => format!(" for {}", humantime::format_duration(length)),
             None => " permanently".to_owned(),
         };
         let ended = if cut { "; its open connections are closed" } else { "" };
-        let message = format!("{} is banned{so_long}{ended}", format_client(client));
+        let message = format!("{} is banned{duration}{ended}", format_client(client));
         (vec![(OverrideKey::Client(client), OverrideValue::Ban { cut })], length, message)
     }
 
@@ -121,7 +122,9 @@ impl Node {
                 .collect();
             let problem = format!("{} is not banned", format_client(client));
             return Err(CommandError::NotFound(match around.first() {
-                Some(wider) => format!("{problem} individually, but is part of the banned network {wider}"),
+                Some(wider) => {
+                    format!("{problem} individually, but is part of the banned network {wider}")
+                }
                 None => format!("{problem}; list bans with `tidegate bans`"),
             }));
         }
@@ -136,10 +139,10 @@ impl Node {
         cut: bool,
     ) -> Result<PlannedCommand, CommandError> {
         let (file, backend) = (self.plan(), &selector.backend);
-        let (meant, having) = (Meant::by(selector, &file).pools()?, self.pools_with(backend));
-        let pools = those_in(&having, &meant);
+        let (scope, having) = (Scope::by(selector, &file).pools()?, self.pools_with(backend));
+        let pools = pools_named(&having, &scope);
         if pools.is_empty() {
-            return Err(self.unknown_backend(backend, &meant));
+            return Err(self.unknown_backend(backend, &scope));
         }
         let drain = |pool: &NamedPool<'_>| {
             let fingerprint = overlay::fingerprint(pool.configured(backend));
@@ -154,18 +157,19 @@ impl Node {
 
     fn undrain_backend(&self, selector: &BackendSelector) -> Result<PlannedCommand, CommandError> {
         let (file, backend) = (self.plan(), &selector.backend);
-        let meant = Meant::by(selector, &file);
-        // From the drains themselves, so that one can be lifted after its backend has left the
-        // file.
+        let scope = Scope::by(selector, &file);
+        // Search the drain overrides, so that a drain can be lifted after its backend was removed
+        // from the file.
         let mut entries = self.backend_overrides();
-        entries.retain(|entry| meant.includes(&entry.target.rule));
+        entries.retain(|entry| scope.includes(&entry.target.rule));
         let done = undrained(backend, entries, &file, &self.resolved_names());
         if done.overrides.is_empty() {
-            let problem = format!("{backend} is not drained; list drained backends with `tidegate status`");
+            let problem =
+                format!("{backend} is not drained; list drained backends with `tidegate status`");
             return Err(CommandError::NotFound(problem));
         }
-        let places = list(done.places.into_iter());
-        let mut message = format!("{backend} is back in service in {places}");
+        let pools = list(done.pools.into_iter());
+        let mut message = format!("{backend} is back in service in {pools}");
         if !done.rest.is_empty() {
             let rest = list(done.rest.into_iter());
             message += &format!("; the other addresses of its hostname stay drained: {rest}");
@@ -173,7 +177,7 @@ impl Node {
         Ok((done.overrides, None, message))
     }
 
-    /// Where a new backend is, as far as the name servers say so in time.
+    /// Resolves a new backend. Returns no addresses if the lookup fails or times out.
     async fn addresses_of(&self, backend: &Endpoint) -> Vec<SocketAddr> {
         let asked = self.rule_deps.resolver.resolve(&backend.host);
         match timeout(NAME_TIMEOUT, asked).await {
@@ -184,7 +188,7 @@ impl Node {
         }
     }
 
-    /// `addresses` are those that the backend has.
+    /// `addresses` are the backend's resolved addresses.
     fn add_backend(
         &self,
         selector: &BackendSelector,
@@ -192,14 +196,14 @@ impl Node {
         weight: Option<u32>,
     ) -> Result<PlannedCommand, CommandError> {
         let (file, running) = (self.plan(), self.running_plan());
-        let pool = Meant::by(selector, &file).pool_for_one_more()?;
+        let pool = Scope::by(selector, &file).pool_to_add_to()?;
         let (backend, name) = (&selector.backend, &pool.plan.rule);
-        let (names, at_work) = (self.resolved_names(), overlay::pool_named(&running, name));
+        let (names, active_pool) = (self.resolved_names(), overlay::pool_named(&running, name));
         let known_as = |backend: &Endpoint| {
             let mut either = [Some(backend), names.name_of(name, backend)].into_iter().flatten();
-            either.find(|one| at_work.is_some_and(|pool| has(pool, one))).cloned()
+            either.find(|one| active_pool.is_some_and(|pool| has(pool, one))).cloned()
         };
-        // A name is there when all that it leads to is.
+        // A hostname is a duplicate if the pool already has all of its addresses.
         let by_address = || {
             let all: Option<Vec<_>> =
                 addresses.iter().map(|address| known_as(&(*address).into())).collect();
@@ -223,8 +227,8 @@ impl Node {
                 pool.rule.name
             )));
         }
-        // A backend that an override removed is still in the file: it comes back as configured
-        // there, or with another weight.
+        // A backend that an override removed is still in the file, so restore it with its
+        // configured weight or the new one.
         let value = match (pool.configured(backend), weight) {
             (None, weight) => OverrideValue::Add { weight: weight.unwrap_or(1) },
             (Some(known), Some(weight)) if weight != known.weight => {
@@ -247,12 +251,13 @@ impl Node {
         let backend = &selector.backend;
         let last = |pool: &&NamedPool<'_>| {
             let running = overlay::pool_named(&running, &pool.plan.rule);
-            // Where the file has none, there may be none again.
+            // A pool without backends in the file may become empty again.
             !pool.plan.backends.is_empty()
                 && running.is_none_or(|pool| pool.backends.iter().all(|b| b.address == *backend))
         };
         if let Some(pool) = pools.iter().find(last) {
-            let others = if pools.len() > 1 { ", or select other routes with `--route`" } else { "" };
+            let others =
+                if pools.len() > 1 { ", or select other routes with `--route`" } else { "" };
             let problem = format!(
                 "{backend} is the last backend of {}; add another first{others}",
                 pool.plan.rule
@@ -276,7 +281,7 @@ impl Node {
         Ok((pools.iter().map(remove).collect(), None, message))
     }
 
-    fn weigh_backend(
+    fn set_backend_weight(
         &self,
         selector: &BackendSelector,
         weight: u32,
@@ -304,14 +309,14 @@ impl Node {
         Ok((pools.iter().map(weigh).collect(), None, message))
     }
 
-    /// The plan of the file with the overrides applied.
+    /// The configured plan with the overrides applied.
     pub(super) fn running_plan(&self) -> Plan {
         let (plan, now) = (self.plan(), time::now());
         self.overrides.with_store(|store| overlay::apply(&plan, store, now))
     }
 
-    /// `selector` with the name that the backend is configured by, where it has the only address of
-    /// that name: then both mean the same.
+    /// Replaces an address in `selector` with the backend's configured hostname, if that hostname
+    /// has no other address.
     fn as_configured(
         &self,
         selector: &BackendSelector,
@@ -319,28 +324,28 @@ impl Node {
         running: &Plan,
     ) -> Result<BackendSelector, CommandError> {
         let (backend, names) = (&selector.backend, self.resolved_names());
-        let meant = Meant::by(selector, file).pools()?;
+        let scope = Scope::by(selector, file).pools()?;
         let mut selector = selector.clone();
-        if those_in(&names_with(running, backend), &meant).is_empty() {
-            let mut found = meant.iter().filter_map(|pool| names.same_as(&pool.plan.rule, backend));
+        if pools_named(&names_with(running, backend), &scope).is_empty() {
+            let mut found = scope.iter().filter_map(|pool| names.same_as(&pool.plan.rule, backend));
             selector.backend = found.next().unwrap_or(backend).clone();
         }
         Ok(selector)
     }
 
-    /// The pools of the one rule that has the backend.
+    /// The selected pools that contain the backend. They must all belong to one rule.
     fn pools_of_one_rule<'a>(
         &self,
         selector: &'a BackendSelector,
         file: &'a Plan,
         running: &Plan,
     ) -> Result<Vec<NamedPool<'a>>, CommandError> {
-        let meant = Meant::by(selector, file).pools()?;
-        let pools = those_in(&names_with(running, &selector.backend), &meant);
+        let scope = Scope::by(selector, file).pools()?;
+        let pools = pools_named(&names_with(running, &selector.backend), &scope);
         let mut rules: Vec<String> = pools.iter().map(|pool| pool.rule.name.to_string()).collect();
         rules.dedup();
         match &rules[..] {
-            [] => Err(self.unknown_backend(&selector.backend, &meant)),
+            [] => Err(self.unknown_backend(&selector.backend, &scope)),
             [_] => Ok(pools),
             several => Err(CommandError::Invalid(format!(
                 "{} is a backend of several rules; select one with `--rule`: {}",
@@ -350,18 +355,18 @@ impl Node {
         }
     }
 
-    /// The names of the pools that have the backend, by its name or by an address of that name.
+    /// The names of the pools that contain the backend, by hostname or by resolved address.
     fn pools_with(&self, backend: &Endpoint) -> HashSet<RuleName> {
         let mut pools = self.resolved_names().pools_with(backend);
         pools.extend(names_with(&self.running_plan(), backend));
         pools
     }
 
-    fn unknown_backend(&self, backend: &Endpoint, meant: &[NamedPool<'_>]) -> CommandError {
-        let meant: HashSet<&RuleName> = meant.iter().map(|pool| &pool.plan.rule).collect();
+    fn unknown_backend(&self, backend: &Endpoint, scope: &[NamedPool<'_>]) -> CommandError {
+        let scope: HashSet<&RuleName> = scope.iter().map(|pool| &pool.plan.rule).collect();
         let names = self.resolved_names();
-        // An address of a name can be drained, but only the name is a backend.
-        let found = meant.iter().find_map(|pool| Some((pool, names.name_of(pool, backend)?)));
+        // One address of a hostname can be drained, but not removed or reweighted.
+        let found = scope.iter().find_map(|pool| Some((pool, names.name_of(pool, backend)?)));
         if let Some((pool, name)) = found {
             return CommandError::Conflict(format!(
                 "{backend} is one of several addresses of {name} in {pool}; use the hostname \
@@ -370,7 +375,7 @@ impl Node {
         }
         let running = self.running_plan();
         let pools = running.rules.iter().flat_map(overlay::pools);
-        let known = pools.filter(|pool| meant.contains(&pool.rule)).flat_map(|pool| {
+        let known = pools.filter(|pool| scope.contains(&pool.rule)).flat_map(|pool| {
             pool.backends.iter().map(|known| format!("{} ({})", known.address, pool.rule))
         });
         CommandError::NotFound(format!("unknown backend {backend}; available: {}", list(known)))
@@ -387,7 +392,7 @@ fn names_with(plan: &Plan, backend: &Endpoint) -> HashSet<RuleName> {
     having.map(|pool| pool.rule.clone()).collect()
 }
 
-fn those_in<'a>(names: &HashSet<RuleName>, pools: &[NamedPool<'a>]) -> Vec<NamedPool<'a>> {
+fn pools_named<'a>(names: &HashSet<RuleName>, pools: &[NamedPool<'a>]) -> Vec<NamedPool<'a>> {
     pools.iter().filter(|pool| names.contains(&pool.plan.rule)).copied().collect()
 }
 

@@ -1,4 +1,4 @@
-//! The live connections of this node, for its operators and for those of its peers.
+//! Lists and closes this node's open connections, for the admin API and for peers.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,35 +16,35 @@ use crate::base::{Endpoint, time};
 use crate::proxy::{self, LiveConnection, SurveyAim};
 
 impl Node {
-    /// What this node answers, as JSON of `most` bytes at most, which may take rows from a list.
+    /// Handles the request on this node. Drops rows as needed to keep the JSON within `max` bytes.
     ///
     /// # Errors
-    /// What is wrong with the question.
+    /// The filter is invalid.
     pub(super) async fn about_connections(
         &self,
-        asked: &AboutConnections,
-        most: usize,
+        request: &AboutConnections,
+        max: usize,
     ) -> Result<Box<RawValue>, CommandError> {
-        match asked {
-            AboutConnections::List(query) => fitting(self.connections(query).await?, most),
+        match request {
+            AboutConnections::List(query) => truncated_json(self.connections(query).await?, max),
             AboutConnections::Kill(filter) => to_raw_value(&self.kill_connections(filter).await?),
         }
-        .map_err(unwritten)
+        .map_err(serialization_error)
     }
 
-    /// What every node answers.
+    /// Handles the request on every node.
     ///
     /// # Errors
-    /// It cannot be written as JSON.
+    /// The response cannot be serialized.
     pub(super) async fn about_connections_everywhere(
         self: &Arc<Self>,
-        asked: AboutConnections,
+        request: AboutConnections,
     ) -> Result<Box<RawValue>, CommandError> {
-        let all = self.ask_all::<Box<RawValue>>(&Question::Connections(asked)).await;
-        to_raw_value(&all).map_err(unwritten)
+        let all = self.ask_all::<Box<RawValue>>(&Question::Connections(request)).await;
+        to_raw_value(&all).map_err(serialization_error)
     }
 
-    /// Those that `query` asks for.
+    /// Lists the connections that match `query`.
     async fn connections(&self, query: &ConnectionQuery) -> Result<Connections, CommandError> {
         let aim = SurveyAim::List(query.sort, query.limit);
         let found = self.workers.survey(self.selected(&query.filter)?, aim).await;
@@ -60,7 +60,7 @@ impl Node {
         })
     }
 
-    /// Ends those that `filter` names.
+    /// Closes the connections that match `filter`.
     async fn kill_connections(&self, filter: &ConnectionFilter) -> Result<Killed, CommandError> {
         let selected = self.selected(filter)?;
         let found = self.workers.survey(selected, SurveyAim::Kill).await;
@@ -76,8 +76,8 @@ impl Node {
         Ok(proxy::ConnectionFilter { id, client, backends, rule })
     }
 
-    /// The addresses of a backend: its own, which may be configured no longer, or those that its name has
-    /// now.
+    /// A backend's addresses: the literal address, even if it is no longer configured, or the
+    /// current addresses of its hostname.
     fn addresses(&self, backend: &Endpoint) -> Vec<SocketAddr> {
         if let Some(address) = backend.literal() {
             return vec![address];
@@ -89,21 +89,21 @@ impl Node {
     }
 }
 
-/// `view` with as many of its connections as fit into `most` bytes.
-fn fitting(mut view: Connections, most: usize) -> serde_json::Result<Box<RawValue>> {
+/// Serializes `view` with as many connections as fit in `max` bytes.
+fn truncated_json(mut view: Connections, max: usize) -> serde_json::Result<Box<RawValue>> {
     loop {
         let json = to_raw_value(&view)?;
         let (length, rows) = (json.get().len(), view.connections.len());
-        if length <= most || rows == 0 {
+        if length <= max || rows == 0 {
             return Ok(json);
         }
         view.more = true;
-        view.connections.truncate((rows - 1).min(rows * most / length));
+        view.connections.truncate((rows - 1).min(rows * max / length));
     }
 }
 
-/// No type of the API gives cause for it.
-fn unwritten(error: serde_json::Error) -> CommandError {
+/// Serializing the API types is not expected to fail.
+fn serialization_error(error: serde_json::Error) -> CommandError {
     CommandError::Conflict(format!("cannot serialize the response as JSON: {error}"))
 }
 
@@ -134,17 +134,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_that_is_too_long_tells_of_fewer_connections_and_that_there_are_more() {
+    fn oversized_response_is_truncated_and_marked() {
         let connections = vec![Connection::default(); 1000];
         let view = Connections { total: 1000, connections, ..Connections::default() };
-        let whole = fitting(view.clone(), usize::MAX).unwrap();
+        let whole = truncated_json(view.clone(), usize::MAX).unwrap();
         let read = |json: &RawValue| serde_json::from_str::<Connections>(json.get()).unwrap();
         assert_eq!(read(&whole), view);
-        let half = fitting(view.clone(), whole.get().len() / 2).unwrap();
+        let half = truncated_json(view.clone(), whole.get().len() / 2).unwrap();
         assert!(half.get().len() <= whole.get().len() / 2);
         let half = read(&half);
         assert!((490..=500).contains(&half.connections.len()), "{}", half.connections.len());
         assert!(half.more && half.total == 1000);
-        assert!(read(&fitting(view, 1).unwrap()).connections.is_empty());
+        assert!(read(&truncated_json(view, 1).unwrap()).connections.is_empty());
     }
 }

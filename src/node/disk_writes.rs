@@ -1,11 +1,11 @@
-//! What became of writes to a disk, as `status` and the metrics show it.
+//! Tracks the results of disk writes for `status` and the metrics.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use parking_lot::Mutex;
 
-/// Counts of writes, and why the last one failed.
+/// Write counters and the latest error.
 #[derive(Debug, Default)]
 pub(super) struct DiskWrites {
     written: AtomicU64,
@@ -14,7 +14,7 @@ pub(super) struct DiskWrites {
 }
 
 impl DiskWrites {
-    /// Records a write. Returns whether that is news: the first that fails, or the first good one after.
+    /// Records a write. Returns true for the first failure after a success, and the reverse.
     pub(super) fn record(&self, result: &io::Result<()>) -> bool {
         let count = if result.is_ok() { &self.written } else { &self.failed };
         count.fetch_add(1, Relaxed);
@@ -23,12 +23,12 @@ impl DiskWrites {
         std::mem::replace(&mut *self.fault.lock(), fault).is_some() != failed
     }
 
-    /// Writes that were good, and that failed.
+    /// The numbers of successful and failed writes.
     pub(super) fn counts(&self) -> (u64, u64) {
         (self.written.load(Relaxed), self.failed.load(Relaxed))
     }
 
-    /// Why the last one failed; `None`: it did not.
+    /// The error from the last write, if it failed.
     pub(super) fn fault(&self) -> Option<String> {
         self.fault.lock().clone()
     }

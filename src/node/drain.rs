@@ -1,6 +1,5 @@
-//! Draining, in order: the node is not ready any more for peers and for balancers in front of it,
-//! connections are accepted a little longer, listeners close, live connections get their time, the
-//! node leaves its cluster.
+//! Graceful shutdown. The node reports that it is not ready, keeps accepting for `drain_delay`,
+//! closes its listeners, waits for open connections, and leaves the cluster.
 
 use std::time::Duration;
 
@@ -11,21 +10,21 @@ use super::instance::Node;
 use crate::base::Draining;
 use crate::base::events::EventKind;
 
-/// Longest wait for answers of the admin listener that are under way at the end.
-const LAST_ANSWERS: Duration = Duration::from_secs(1);
+/// Maximum wait for in-flight admin responses at the end of a shutdown.
+const ADMIN_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How a drain ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Drained {
-    /// Every connection ended by itself.
-    Whole,
-    /// This many were cut when their time was over.
+    /// Every connection finished in time.
+    Complete,
+    /// This many connections were closed at the shutdown timeout.
     Cut(u64),
 }
 
 impl Node {
-    /// Drains and leaves; the node carries nothing afterwards. Takes at most `drain_delay` +
-    /// `shutdown_timeout` + what leaving the cluster takes (about 2 s).
+    /// Shuts the node down gracefully. Takes at most `drain_delay` plus `shutdown_timeout`, plus
+    /// about 2 s to leave the cluster.
     pub async fn drain(&self) -> Drained {
         let plan = self.plan();
         let live = self.workers.live();
@@ -61,13 +60,16 @@ impl Node {
             self.end_admin().await;
         }
         match drained {
-            Drained::Whole => tracing::info!("drained: all connections finished"),
-            Drained::Cut(cut) => tracing::warn!(cut, "drained: shutdown timeout reached, remaining connections closed"),
+            Drained::Complete => tracing::info!("drained: all connections finished"),
+            Drained::Cut(cut) => tracing::warn!(
+                cut,
+                "drained: shutdown timeout reached, remaining connections closed"
+            ),
         }
         drained
     }
 
-    /// Waits until those who followed the events have their last answer.
+    /// Waits until clients that follow events have received their last response.
     async fn end_admin(&self) {
         let mut listeners = std::mem::take(&mut *self.admin.lock());
         let ended = async {
@@ -75,18 +77,18 @@ impl Node {
                 let _ = listener.await;
             }
         };
-        if timeout(LAST_ANSWERS, ended).await.is_err() {
+        if timeout(ADMIN_SHUTDOWN_TIMEOUT, ended).await.is_err() {
             listeners.iter().for_each(JoinHandle::abort);
         }
     }
 
     async fn wait_for_connections(&self, deadline: Duration) -> Drained {
         if timeout(deadline, self.workers.idle()).await.is_ok() {
-            return Drained::Whole;
+            return Drained::Complete;
         }
         let cut = self.workers.live();
         self.workers.cut();
-        // Cutting takes each worker one turn; a worker that cannot must not hold up the end.
+        // A stuck worker must not block the shutdown.
         let _ = timeout(Duration::from_secs(1), self.workers.idle()).await;
         Drained::Cut(cut)
     }

@@ -1,12 +1,12 @@
-//! Events of this node, as many as fit, and what becomes of those of all nodes.
+//! This node's bounded event log, and the merging of all nodes' logs.
 //!
 //! ```text
 //!   upstream, cluster, node ─ tell ─▶ EventRing ─ read ─┐
 //!                              the peers' rings ─ calls ─┴─▶ merge ─▶ Events ─▶ `tidegate events`
 //! ```
 //!
-//! Nothing goes between nodes unless somebody asks. A follower holds a [`Cursor`]: how far it has
-//! read the ring of each node. So it may go on at any node, also after one of them was restarted.
+//! Events are exchanged only on request. A follower holds a [`Cursor`] with its position in each
+//! node's ring, so it can resume at any node, even after a restart.
 
 mod cursor;
 mod merge;
@@ -24,64 +24,64 @@ use crate::base::events::{Event, EventSink};
 use crate::base::text::push_printable;
 use crate::base::time;
 
-/// Events that a node keeps.
-const MOST_KEPT: usize = 4096;
-/// Of them, in one answer: it has to fit into a call between nodes.
-const MOST_READ: usize = 1024;
-/// Longest subject or text, bytes.
-const MOST_TEXT: usize = 300;
-/// Events are told when they are so old: meanwhile other nodes see the same, and it becomes one
-/// event with the names of all.
+/// Maximum number of events that a node keeps.
+const MAX_KEPT: usize = 4096;
+/// Maximum number of events per response, which must fit in a peer call.
+const MAX_READ: usize = 1024;
+/// Maximum length of a subject or text, in bytes.
+const MAX_TEXT_BYTES: usize = 300;
+/// Events are held back for this long, so that other nodes can observe the same thing and it is
+/// reported once with all their names.
 pub(super) const SETTLE: Duration = Duration::from_millis(500);
-/// What nodes tell within this time of one subject is one event, milliseconds.
-const SAME_MS: u64 = 10_000;
+/// Events with the same kind and subject from different nodes are merged within this many
+/// milliseconds.
+const MERGE_WINDOW_MS: u64 = 10_000;
 
-/// The last events of one start of this node.
+/// The most recent events since this node started.
 #[derive(Debug)]
 pub(super) struct EventRing {
-    /// Random: no other start has it.
+    /// A random ID that distinguishes restarts.
     id: u64,
-    /// The number of the last event; the first has 1.
+    /// The sequence number of the latest event, starting at 1.
     last: u64,
     kept: VecDeque<(Instant, NodeEvent)>,
-    /// The node ends: whoever still reads gets everything at once.
+    /// The node is shutting down, so events are no longer held back.
     ending: bool,
 }
 
 /// An event of one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct NodeEvent {
-    /// Its number at this start of the node.
+    /// The sequence number within its ring.
     number: u64,
-    /// When, by the clock of the node, milliseconds since 1970.
+    /// The time by the node's clock, in Unix milliseconds.
     unix_ms: u64,
-    /// The name of its kind: a later version may have others.
+    /// The kind, as a string because newer versions may add kinds.
     kind: String,
     subject: String,
     text: String,
 }
 
-/// What a node answers to a follower.
+/// One node's response to an event query. The field names are a wire format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct NodeEvents {
-    /// Id of the ring.
+    /// The ID of the ring.
     ring: u64,
-    /// Up to this one the ring was read.
+    /// The sequence number up to which the ring was read.
     last: u64,
-    /// Those that the follower lacks, and before them some that it has: by them others are known to
-    /// be the same.
+    /// Events that are new to the follower, preceded by some known ones for deduplication.
     events: Vec<NodeEvent>,
-    /// Numbers up to this one are known to the follower, or older than it asked for.
+    /// Events up to this number are known to the follower, or older than it requested.
     known: u64,
-    /// Events that it lacks and does not get: they are no longer kept, or too many.
+    /// Number of events omitted because they were evicted or exceed the response limit.
     left_off: u64,
-    /// Those that are too new to be told. They say who else has seen what another node tells now.
+    /// Events that have not settled yet. They show who else observed another node's event.
     #[serde(default)]
     new: Vec<NodeEvent>,
 }
 
 impl NodeEvents {
-    /// Whether something has happened that is not told yet.
+    /// Whether any event is still settling.
     pub(super) fn has_new(&self) -> bool {
         !self.new.is_empty()
     }
@@ -92,15 +92,15 @@ impl EventRing {
         EventRing { id: id >> 16, last: 0, kept: VecDeque::new(), ending: false }
     }
 
-    /// From now on nobody has the time to wait for what other nodes see.
+    /// Stops holding events back, because the node is shutting down.
     pub(super) fn end(&mut self) {
         self.ending = true;
     }
 
-    /// Keeps an event; `now` and `unix_ms` are when it happened.
+    /// Stores an event that occurred at `now` and `unix_ms`.
     pub(super) fn add(&mut self, now: Instant, unix_ms: u64, event: Event) {
         self.last += 1;
-        if self.kept.len() == MOST_KEPT {
+        if self.kept.len() == MAX_KEPT {
             self.kept.pop_front();
         }
         let event = NodeEvent {
@@ -113,7 +113,7 @@ impl EventRing {
         self.kept.push_back((now, event));
     }
 
-    /// What a follower at `cursor` lacks.
+    /// Returns the events that a follower at `cursor` has not seen.
     pub(super) fn read(&self, now: Instant, cursor: &Cursor) -> NodeEvents {
         let settle = if self.ending { Duration::ZERO } else { SETTLE };
         let is_settled =
@@ -124,41 +124,41 @@ impl EventRing {
         let before = self.last - self.kept.len() as u64;
         let last = settled.last().map_or(before, |event| event.number);
         let position = cursor.position(self.id);
-        // Of a ring that the follower has not read yet it wants what is new enough.
+        // For a ring that the follower has not read yet, start at its `since` time.
         let known = position.unwrap_or_else(|| {
             let old = settled.iter().take_while(|event| event.unix_ms <= cursor.since_ms);
             old.last().map_or(0, |event| event.number)
         });
-        let overlap = cursor.read_ms.saturating_sub(SAME_MS);
+        let overlap = cursor.read_ms.saturating_sub(MERGE_WINDOW_MS);
         let wanted = |event: &&&NodeEvent| event.number > known || event.unix_ms >= overlap;
-        let lacks = settled.iter().filter(|event| event.number > known).count();
+        let unseen = settled.iter().filter(|event| event.number > known).count();
         let mut events: Vec<_> =
             settled.iter().filter(wanted).map(|event| (*event).clone()).collect();
-        events.drain(..events.len().saturating_sub(MOST_READ));
-        let new = new.take(MOST_READ - events.len()).cloned().collect();
+        events.drain(..events.len().saturating_sub(MAX_READ));
+        let new = new.take(MAX_READ - events.len()).cloned().collect();
         NodeEvents {
             ring: self.id,
             last: last.max(known.min(self.last)),
             events,
             known,
-            left_off: before.saturating_sub(known) + lacks.saturating_sub(MOST_READ) as u64,
+            left_off: before.saturating_sub(known) + unseen.saturating_sub(MAX_READ) as u64,
             new,
         }
     }
 }
 
-/// Keeps events in `ring`, with the time at which they are told.
+/// Returns a sink that timestamps events and stores them in `ring`.
 pub(super) fn sink(ring: &Arc<Mutex<EventRing>>) -> EventSink {
     let ring = Arc::clone(ring);
     EventSink::new(move |event| ring.lock().add(time::now(), time::unix_ms(), event))
 }
 
-/// `text` as one line that a terminal shows as it is, and no longer than may be.
+/// Converts `text` to one printable line of bounded length.
 fn line(text: &str) -> String {
     let mut out = String::new();
     for c in text.trim().chars() {
         let c = if c.is_whitespace() { ' ' } else { c };
-        if out.len() + c.len_utf8() > MOST_TEXT {
+        if out.len() + c.len_utf8() > MAX_TEXT_BYTES {
             out.push('…');
             break;
         }

@@ -1,4 +1,4 @@
-//! Warnings of certificates that expire: every day until they are renewed.
+//! Warns daily about expiring certificates until they are renewed.
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -9,28 +9,28 @@ use crate::base::time;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// Warns once a day of certificates and lists in the running configuration that expire soon. At
-/// start and at each reload the warnings of the configuration do the same.
+/// Warns once a day about certificates and CRLs that expire soon. Configuration warnings cover
+/// startup and reloads.
 pub(super) async fn watch_expiry(node: Weak<Node>) {
     loop {
         tokio::time::sleep(DAY).await;
         let Some(node) = node.upgrade() else { return };
-        node.warn_of_expiry();
+        node.warn_about_expiry();
     }
 }
 
 impl Node {
-    pub(super) fn warn_of_expiry(&self) {
+    pub(super) fn warn_about_expiry(&self) {
         for expiring in self.plan().expiring() {
             if let Some(trouble) = expiring.trouble(time::unix_ms()) {
                 tracing::warn!("{} {trouble}", expiring.subject());
             }
         }
-        self.tell_expiring();
+        self.emit_expiry_events();
     }
 
-    /// Tells of what expires as events, where the log has it already.
-    pub(super) fn tell_expiring(&self) {
+    /// Emits expiry events without logging, for callers that have already logged the warnings.
+    pub(super) fn emit_expiry_events(&self) {
         for expiring in self.plan().expiring() {
             if let Some(trouble) = expiring.trouble(time::unix_ms()) {
                 let subject = expiring.subject();

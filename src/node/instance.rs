@@ -1,4 +1,4 @@
-//! A running node: what its tasks share.
+//! The state of a running node, shared by its tasks.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,8 +14,8 @@ use tokio::task::JoinHandle;
 use super::build::{self, RuleDeps};
 use super::disk_writes::DiskWrites;
 use super::events::EventRing;
-use super::problems::FaultTimes;
 use super::listeners::Listeners;
+use super::problems::ProblemTimes;
 use super::reload_status::ReloadStatus;
 use crate::admin::overview::Overview;
 use crate::admin::overview::history::TrafficHistory;
@@ -29,21 +29,22 @@ use crate::net::socket_registry::SocketRegistry;
 use crate::proxy::{Snapshot, Workers};
 use crate::traffic::Bans;
 
-/// How long a node waits for its cluster before it is ready without it.
+/// How long readiness waits for a cluster peer to respond.
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Bans that end live connections, as last brought into effect, with their versions.
+/// The currently applied bans that close open connections, with their versions.
 pub(super) type ClosingBans = HashMap<IpNet, u64>;
 
-/// A running node. Dropping it ends everything at once; [`Node::drain`] ends it in order.
+/// A running node. Dropping it stops everything immediately; [`Node::drain`] shuts it down
+/// gracefully.
 pub struct Node {
     pub(super) name: NodeName,
     pub(super) started: Instant,
-    /// The plan at start; its `workers`, `admin` and `cluster` stay in force until a restart.
+    /// The plan at startup. Its `workers`, `admin` and `cluster` settings apply until a restart.
     pub(super) boot_plan: Plan,
     pub(super) plan: ArcSwap<Plan>,
     pub(super) reload_status: ReloadStatus,
-    /// What happened here lately.
+    /// This node's recent events.
     pub(super) events: Arc<Mutex<EventRing>>,
     pub(super) snapshot: Publisher<Snapshot>,
     pub(super) digest: Publisher<String>,
@@ -56,12 +57,12 @@ pub struct Node {
     pub(super) overrides: Arc<Overrides>,
     pub(super) bans: Publisher<Bans>,
     pub(super) closing_bans: Mutex<ClosingBans>,
-    /// Drains that end live connections, as last brought into effect, with their versions.
+    /// The currently applied drains that close open connections, with their versions.
     pub(super) cut_drains: Mutex<HashMap<BackendRef, u64>>,
-    /// Held while the pools are given their drained backends, so that the latest state is set last.
+    /// Serializes updates of the pools' drained backends, so that the latest state wins.
     pub(super) draining_pools: Mutex<()>,
     pub(super) tasks: Mutex<Vec<JoinHandle<()>>>,
-    /// Whether it ends; whoever waits for events is woken by it.
+    /// Whether shutdown has started. A change wakes long polls for events.
     pub(super) draining: watch::Sender<bool>,
     pub(super) serving: AtomicBool,
     pub(super) drain: DrainSignal,
@@ -69,38 +70,37 @@ pub struct Node {
     pub(super) leave_request: tokio::sync::Notify,
     /// Notified by `tidegate reload`; awaited by the loop that runs the node.
     pub(super) reload_request: tokio::sync::Notify,
-    /// Whether there is such a loop.
-    pub(super) takes_reloads: AtomicBool,
-    /// Whether the configuration came from standard input or another pipe, which give it only once.
-    pub(super) came_by_pipe: AtomicBool,
-    /// Why the present content of the key file is not used; `None`: it is.
+    /// Whether a loop is waiting for reload requests.
+    pub(super) accepts_reloads: AtomicBool,
+    /// Whether the configuration came from standard input or a pipe, which cannot be read again.
+    pub(super) config_from_pipe: AtomicBool,
+    /// Why the key file was rejected, if it was.
     pub(super) keys_fault: Mutex<Option<String>>,
-    /// Why the present content of certificate files is not used; `None`: it is.
+    /// Why the certificate files were rejected, if they were.
     pub(super) certificates_fault: Mutex<Option<String>>,
     /// Writes of the last good configuration.
     pub(super) last_good_writes: DiskWrites,
-    /// The files that a refused configuration names; empty once one was applied.
+    /// The files referenced by a rejected configuration. Empty after a successful reload.
     pub(super) refused_files: Mutex<FileFingerprints>,
-    /// Held while files are read and applied: reloads run one at a time, so that none undoes
-    /// another.
+    /// Serializes reloads from reading to applying, so that one cannot undo another.
     pub(super) reloading: tokio::sync::Mutex<()>,
     /// Traffic of the last minutes.
     pub(super) traffic: Mutex<TrafficHistory>,
-    /// Since when what is wrong here is wrong.
-    pub(super) fault_times: Mutex<FaultTimes>,
-    /// Publishes overviews while somebody looks at them.
+    /// When each current problem started.
+    pub(super) problem_times: Mutex<ProblemTimes>,
+    /// Publishes overviews while there are subscribers.
     pub(super) overviews: Mutex<Option<watch::Sender<Arc<Overview>>>>,
-    /// The admin listener, and the one for probes alone: they end when the drain is over.
+    /// The admin and health endpoint servers, which stop when the drain is over.
     pub(super) admin: Mutex<Vec<JoinHandle<()>>>,
 }
 
 impl Node {
-    /// Tells an event of which this node is the subject.
+    /// Emits an event whose subject is this node.
     pub(super) fn tell(&self, kind: EventKind, text: String) {
         self.rule_deps.events.tell(kind, &self.name, text);
     }
 
-    /// Reopens the file of the access log, as log rotation needs it.
+    /// Reopens the access log file, for log rotation.
     pub fn reopen_access_log(&self) {
         if let Some(log) = &self.snapshot.current().access_log {
             log.reopen();
@@ -112,7 +112,7 @@ impl Node {
         &self.sockets
     }
 
-    /// The plan in force.
+    /// The current plan.
     pub fn plan(&self) -> Arc<Plan> {
         self.plan.load_full()
     }
@@ -122,27 +122,32 @@ impl Node {
         self.leave_request.notified().await;
     }
 
-    /// `Err` with every reason why this node should get no new traffic.
+    /// Returns every reason why this node should not get new traffic.
     pub fn ready(&self) -> Result<(), Vec<String>> {
         let mut reasons = Vec::new();
         if *self.draining.borrow() {
             reasons.push("draining".to_owned());
         }
         if !self.serving.load(Relaxed) {
-            reasons.push("starting: initial health checks are pending and listeners are not open".to_owned());
+            reasons.push(
+                "starting: initial health checks are pending and listeners are not open".to_owned(),
+            );
         }
         if let Some(cluster) = &self.cluster {
             if !cluster.answered() && time::now() - self.started < CLUSTER_TIMEOUT {
                 reasons.push("no cluster peer has responded yet".to_owned());
             }
             if cluster.impaired() {
-                reasons.push("impaired: this node cannot reach most backends that its peers can reach".to_owned());
+                reasons.push(
+                    "impaired: this node cannot reach most backends that its peers can reach"
+                        .to_owned(),
+                );
             }
         }
         if reasons.is_empty() { Ok(()) } else { Err(reasons) }
     }
 
-    /// Publishes `next` in place of `previous`, and ends the pools that only `previous` used.
+    /// Publishes `next` in place of `previous`, and closes the pools that only `previous` used.
     pub(super) fn publish_snapshot(&self, mut next: Snapshot, previous: &Snapshot) {
         next.bans = self.bans.view();
         self.rule_deps.limiters.replace(build::limiters(&next));
@@ -155,7 +160,7 @@ impl Node {
         if previous.abandons_clients(&next) {
             self.workers.recheck_clients();
         }
-        // Once more: a drain that came in between was applied to the previous pools.
+        // Repeat, because a concurrent drain may have been applied only to the previous pools.
         self.drain_pools(&plan, &next);
     }
 }

@@ -1,9 +1,9 @@
-//! The last good configuration, kept with the files that it names, so that a node whose file is broken
-//! when it starts serves all the same.
+//! Saves the last good configuration with the files that it references, so that a node can start
+//! even if its configuration is invalid.
 //!
 //! ```text
-//! file was taken ── last-good.json, for its owner alone: text, variables, content of the files
-//! file is broken at start ── the same text with the files as they are now, or else as they were kept
+//! accepted          ── last-good.json (mode 0600): text, variables, contents of referenced files
+//! invalid at startup ── the saved text with the current files, or else with the saved copies
 //! ```
 
 mod retry;
@@ -22,10 +22,10 @@ use crate::base::whole_file::{self, Access};
 use crate::config::{self, Copies, Loaded, Plan, Source};
 
 const FILE: &str = "last-good.json";
-const BESIDE: &str = "last-good.json.new";
-/// Where files are unpacked while a node runs with them.
+const TEMP_FILE: &str = "last-good.json.new";
+/// Subdirectory for the extracted copies of referenced files.
 const COPIES: &str = "files";
-/// Version of the format that is written; a later one is not read.
+/// The format version. Files with a higher version are rejected.
 const VERSION: u32 = 1;
 
 /// The directory of the last good configuration.
@@ -34,16 +34,16 @@ pub(super) struct LastGood {
     dir: PathBuf,
 }
 
-/// Format of the file.
+/// The format of `last-good.json`.
 #[derive(Serialize, Deserialize)]
-struct Kept {
+struct Saved {
     version: u32,
     saved_at: String,
-    /// Where relative paths begin.
+    /// The base directory for relative paths.
     dir: PathBuf,
     #[serde(flatten)]
     source: Source,
-    /// Content of the files that it names: a character for each byte, so that PEM is legible.
+    /// Contents of the referenced files, with one character per byte so that PEM stays readable.
     files: BTreeMap<PathBuf, String>,
 }
 
@@ -52,21 +52,20 @@ impl LastGood {
         LastGood { dir: dir.to_owned() }
     }
 
-    /// Where it is.
     pub(super) fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// Keeps the configuration that runs, with the files that it names as they were read.
+    /// Saves the running configuration and its referenced files as they were loaded.
     ///
     /// # Errors
-    /// The disk's own; what was kept before stays.
-    pub(super) fn keep(&self, running: &Plan) -> io::Result<()> {
+    /// Writing fails. The previous copy stays intact.
+    pub(super) fn save(&self, running: &Plan) -> io::Result<()> {
         let written = &running.written;
         let contents = match written.contents() {
             Ok(Some(contents)) => contents,
-            // Keys and certificates may have been read anew. Any other change is on its way to be read by
-            // itself, and what is wrong with it will be told then.
+            // Keys and certificates may have been reloaded since. Any other change triggers a
+            // reload of its own, which reports its errors.
             _ => {
                 let again = written.load().ok().filter(|loaded| is_same(running, &loaded.plan));
                 let Some(again) = again else { return Ok(()) };
@@ -78,7 +77,7 @@ impl LastGood {
         for (file, bytes) in contents {
             files.insert(std::path::absolute(file)?, bytes.into_iter().map(char::from).collect());
         }
-        let kept = Kept {
+        let saved = Saved {
             version: VERSION,
             saved_at: time::rfc3339(time::unix_ms()),
             dir: written.dir().to_owned(),
@@ -86,40 +85,41 @@ impl LastGood {
             files,
         };
         DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
-        let beside = self.dir.join(BESIDE);
-        let (file, text) = (self.dir.join(FILE), serde_json::to_vec(&kept)?);
-        whole_file::replace_by(&beside, &file, &text, Access::PRIVATE)?;
+        let temp_file = self.dir.join(TEMP_FILE);
+        let (file, text) = (self.dir.join(FILE), serde_json::to_vec(&saved)?);
+        whole_file::replace_by(&temp_file, &file, &text, Access::PRIVATE)?;
         File::open(&self.dir)?.sync_all()?;
-        // Nothing runs with them any more.
+        // The extracted copies are no longer in use.
         match fs::remove_dir_all(self.dir.join(COPIES)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
         }
     }
 
-    /// Loads what was kept, and when that was. `path` stands in messages.
+    /// Loads the saved configuration and returns it with the time it was saved. `path` is used in
+    /// messages.
     ///
     /// # Errors
-    /// Why it cannot be used, in words.
+    /// The saved configuration is missing or invalid.
     pub(super) fn load(&self, path: &Path) -> Result<(Loaded, String), String> {
         let file = self.dir.join(FILE);
         let unusable = |why: &dyn std::fmt::Display| {
             format!("the last good configuration {} cannot be used: {why}", file.display())
         };
         let text = fs::read(&file).map_err(|error| unusable(&error))?;
-        let kept: Kept = serde_json::from_slice(&text).map_err(|error| unusable(&error))?;
-        if kept.version > VERSION {
+        let saved: Saved = serde_json::from_slice(&text).map_err(|error| unusable(&error))?;
+        if saved.version > VERSION {
             return Err(unusable(&"it was written by a newer version"));
         }
         let name = config::name_of(path);
-        let loaded = match kept.source.load(&name, &kept.dir, &Copies::new()) {
+        let loaded = match saved.source.load(&name, &saved.dir, &Copies::new()) {
             Ok(loaded) => loaded,
             Err(_) => {
-                let copies = self.unpack(&kept.files).map_err(|error| unusable(&error))?;
-                kept.source.load(&name, &kept.dir, &copies).map_err(|faults| unusable(&faults))?
+                let copies = self.unpack(&saved.files).map_err(|error| unusable(&error))?;
+                saved.source.load(&name, &saved.dir, &copies).map_err(|errors| unusable(&errors))?
             }
         };
-        Ok((loaded, kept.saved_at))
+        Ok((loaded, saved.saved_at))
     }
 
     fn unpack(&self, files: &BTreeMap<PathBuf, String>) -> io::Result<Copies> {
@@ -130,7 +130,7 @@ impl LastGood {
         for (number, (file, text)) in files.iter().enumerate() {
             let bytes = text.chars().map(u8::try_from).collect::<Result<Vec<u8>, _>>();
             let bytes = bytes.map_err(|_| io::Error::from(io::ErrorKind::InvalidData))?;
-            // What an error page holds is told by the ending of its name.
+            // Keep the file name, because its extension determines an error page's content type.
             let name = file.file_name().unwrap_or_default().to_string_lossy();
             let copy = dir.join(format!("{number}-{name}"));
             whole_file::create(&copy, &bytes, Access::PRIVATE)?;
@@ -140,8 +140,8 @@ impl LastGood {
     }
 }
 
-/// Whether a node that runs `running` would find nothing new in `plan`. Keys of gossip are taken
-/// over by themselves and are not in the running plan.
+/// Whether `plan` equals `running`, ignoring gossip keys, which are reloaded separately from the
+/// plan.
 fn is_same(running: &Plan, plan: &Plan) -> bool {
     let mut running = running.clone();
     if let (Some(cluster), Some(new)) = (&mut running.cluster, &plan.cluster) {
@@ -156,7 +156,7 @@ mod tests {
 
     use super::*;
 
-    /// A directory with a configuration that names a token and a page.
+    /// A directory with a configuration that references a token file and an error page.
     fn world() -> (tempfile::TempDir, PathBuf) {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("lb.yaml");
@@ -169,12 +169,12 @@ rules: [{ listen: \"127.0.0.1:8001\", protocol: http, backends: [\"127.0.0.1:1\"
     }
 
     #[test]
-    fn what_ran_comes_back_though_its_file_and_those_that_it_names_are_gone() {
+    fn saved_configuration_loads_after_its_files_are_lost() {
         let (dir, file) = world();
         let running = config::load(&file).unwrap().plan;
         let last_good = LastGood::new(&dir.path().join("state/last-good"));
         assert!(last_good.load(&file).unwrap_err().contains("cannot be used"));
-        last_good.keep(&running).unwrap();
+        last_good.save(&running).unwrap();
         let mode = |path: &str| fs::metadata(dir.path().join(path)).unwrap().permissions().mode();
         assert_eq!(mode("state/last-good") & 0o777, 0o700);
         assert_eq!(mode("state/last-good/last-good.json") & 0o777, 0o600);
@@ -182,26 +182,30 @@ rules: [{ listen: \"127.0.0.1:8001\", protocol: http, backends: [\"127.0.0.1:1\"
         fs::write(&file, "rules: nonsense").unwrap();
         fs::write(dir.path().join("token"), "renewed").unwrap();
         let (loaded, _) = last_good.load(&file).unwrap();
-        assert_eq!(loaded.plan.admin.token.as_deref(), Some("renewed"), "files as they are now");
+        assert_eq!(
+            loaded.plan.admin.token.as_deref(),
+            Some("renewed"),
+            "current files take precedence"
+        );
         fs::remove_file(dir.path().join("token")).unwrap();
         fs::remove_file(dir.path().join("busy.html")).unwrap();
         let (loaded, _) = last_good.load(&file).unwrap();
-        assert_eq!(loaded.plan, running, "or else as they were");
+        assert_eq!(loaded.plan, running, "saved copies are the fallback");
         assert_eq!(mode("state/last-good/files/1-token") & 0o777, 0o600);
     }
 
     #[test]
-    fn what_runs_is_kept_whatever_its_file_says_meanwhile() {
+    fn running_configuration_is_saved_regardless_of_the_file() {
         let (dir, file) = world();
         let running = config::load(&file).unwrap().plan;
         let last_good = LastGood::new(dir.path());
         fs::write(&file, "rules: nonsense").unwrap();
-        last_good.keep(&running).unwrap();
+        last_good.save(&running).unwrap();
         assert_eq!(last_good.load(&file).unwrap().0.plan, running);
-        // A file that it names has changed, and is not in use yet.
+        // A referenced file has changed but has not been reloaded yet.
         fs::write(dir.path().join("token"), "another").unwrap();
         fs::remove_file(dir.path().join(FILE)).unwrap();
-        last_good.keep(&running).unwrap();
+        last_good.save(&running).unwrap();
         assert!(last_good.load(&file).is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! The clients that this node's limits have refused lately, or hold back now.
+//! Reports the clients that this node's limits recently rejected or currently throttle.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::traffic::{
 };
 
 impl Node {
-    /// The limited clients that `filter` asks for.
+    /// The limited clients that match `filter`.
     pub(super) async fn select_limited_clients(
         self: &Arc<Self>,
         filter: &ClientFilter,
@@ -27,27 +27,26 @@ impl Node {
         let mut all = LimitedClients::default();
         if filter.all_nodes {
             let question = Question::LimitedClients { rule: filter.rule.clone() };
-            let answers = self.ask_all(&question).await;
-            answers.nodes.into_iter().for_each(|node| all.join(node.answer));
-            all.missing.extend(answers.missing.into_iter().map(|node| (node.node, node.why)));
-            // It is not asked, and may be cut off and refuse clients as ever.
+            let responses = self.ask_all(&question).await;
+            responses.nodes.into_iter().for_each(|node| all.join(node.answer));
+            all.missing.extend(responses.missing.into_iter().map(|node| (node.node, node.why)));
+            // Failed members are not queried, but may be partitioned and still rejecting clients.
             let members = self.cluster.iter().flat_map(|cluster| cluster.members().to_vec());
             let failed = members.filter(|member| member.state == MemberState::Failed);
             all.missing.extend(failed.map(|one| (one.name.to_string(), "has failed".to_owned())));
         } else {
             all = self.limited_clients(filter.rule.as_deref());
         }
-        // Here and not at the other nodes: what an operator writes may be a client's credential.
+        // Filter locally and never send the value to peers, because it may be a credential.
         let names = filter.client.as_ref().map(|client| self.names_of(client));
-        let is_meant = |client: &LimitedClient| {
+        let matches_filter = |client: &LimitedClient| {
             names.as_ref().is_none_or(|names| names.iter().any(|name| client.is_called(name)))
         };
-        all.select(is_meant, filter.top);
+        all.select(matches_filter, filter.top);
         all
     }
 
-    /// What a client may be called that an operator calls `client`: limits that count by a header
-    /// show some values only in part.
+    /// The names under which `client` may be listed. Limits keyed by a header redact some values.
     fn names_of(&self, client: &str) -> Vec<String> {
         let snapshot = self.snapshot.current();
         let http = snapshot.rules.iter().filter_map(|rule| rule.http.as_ref());
@@ -56,11 +55,11 @@ impl Node {
         shown.map(|name| name.to_string()).chain([client.to_owned()]).collect()
     }
 
-    /// The limited clients of `rule`, or of all rules. Those beyond a thousand are only counted.
+    /// The limited clients of `rule`, or of all rules. Beyond 1,000, clients are only counted.
     pub(super) fn limited_clients(&self, rule: Option<&str>) -> LimitedClients {
         let plan = self.plan();
         let (node, rates) = (self.name.to_string(), &plan.rates);
-        let mut found = Found { node, rates, of: rule, all: LimitedClients::default() };
+        let mut found = Collector { node, rates, of: rule, all: LimitedClients::default() };
         for rule in &self.snapshot.current().rules {
             found.add_rule(rule);
         }
@@ -69,15 +68,15 @@ impl Node {
     }
 }
 
-/// What was found so far.
-struct Found<'a> {
+/// Collects limited clients.
+struct Collector<'a> {
     node: String,
     rates: &'a WrittenRates,
     of: Option<&'a str>,
     all: LimitedClients,
 }
 
-impl Found<'_> {
+impl Collector<'_> {
     fn add_rule(&mut self, rule: &Rule) {
         let name = &*rule.plan.name.0;
         if let Some(limiter) = &rule.limiter {
@@ -106,7 +105,7 @@ impl Found<'_> {
 
     fn add_limiter(&mut self, name: &str, counts: &str, limiter: &Limiter) {
         let plan = limiter.plan();
-        let like = LimitedClient {
+        let template = LimitedClient {
             limit: name.to_owned(),
             counts: counts.to_owned(),
             allowed: match plan.algorithm {
@@ -121,24 +120,24 @@ impl Found<'_> {
             shadow: plan.shadow,
             ..LimitedClient::default()
         };
-        self.add(&like, || limiter.refused_clients(time::now()));
+        self.add(&template, || limiter.refused_clients(time::now()));
     }
 
     fn add_caps(&mut self, name: &str, counts: &str, caps: &ConnectionCaps) {
         let plan = caps.plan();
-        for (cap, most) in
+        for (cap, max) in
             [(CapReached::PerClient, plan.per_client), (CapReached::Total, plan.total)]
         {
-            let Some(most) = most else { continue };
-            let like = LimitedClient {
+            let Some(max) = max else { continue };
+            let template = LimitedClient {
                 limit: name.to_owned(),
                 counts: counts.to_owned(),
-                allowed: most.get().into(),
+                allowed: max.get().into(),
                 scope: scope(plan.shared.is_some()),
                 shared: cap == CapReached::Total,
                 ..LimitedClient::default()
             };
-            self.add(&like, || caps.refused_clients(cap, time::now()));
+            self.add(&template, || caps.refused_clients(cap, time::now()));
         }
     }
 
@@ -162,9 +161,9 @@ impl Found<'_> {
         }
     }
 
-    /// Adds the clients of a limit that are `like` this one.
-    fn add(&mut self, like: &LimitedClient, refused: impl FnOnce() -> RefusedClients) {
-        if self.of.is_some_and(|of| !is_limit_of(&like.limit, of)) {
+    /// Adds the clients of one limit, using `template` for the fields that describe the limit.
+    fn add(&mut self, template: &LimitedClient, refused: impl FnOnce() -> RefusedClients) {
+        if self.of.is_some_and(|of| !is_limit_of(&template.limit, of)) {
             return;
         }
         let RefusedClients { clients, all } = refused();
@@ -173,8 +172,8 @@ impl Found<'_> {
         }
         let named: u64 = clients.iter().map(|client| client.refused.long).sum();
         self.all.limits.push(LimitRefusals {
-            limit: like.limit.clone(),
-            counts: like.counts.clone(),
+            limit: template.limit.clone(),
+            counts: template.counts.clone(),
             refused_10s: all.short,
             refused_5m: all.long,
             unnamed_5m: all.long.saturating_sub(named),
@@ -187,7 +186,7 @@ impl Found<'_> {
             last_s: client.last.as_secs_f64(),
             asked: client.asked,
             nodes: BTreeMap::from([(self.node.clone(), client.refused.long)]),
-            ..like.clone()
+            ..template.clone()
         }));
     }
 }

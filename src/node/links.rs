@@ -1,12 +1,11 @@
-//! Which peers hear this node, and which it hears: datagrams and streams, both ways, and how far the
-//! clocks are apart. All of it is tried when somebody asks.
+//! Tests UDP and TCP connectivity to and from each peer, and measures clock skew, on request.
 //!
 //! ```text
-//!   this node ╌╌ ping ╌╌╌╌╌▶ peer        datagrams, which it answers by others
-//!   this node ── Hearing ──▶ peer        a stream there works
-//!   this node ◀╌╌╌╌╌ ping ╌╌ peer        datagrams, although none may have come there
-//!   this node ◀── Time ───── peer        a stream back works, and the peer compares the clocks
-//!   this node ◀── answer ─── peer        with when it last got a datagram
+//!   this node ╌╌ ping ╌╌╌╌╌▶ peer        UDP to the peer, which replies
+//!   this node ── Hearing ──▶ peer        TCP to the peer
+//!   this node ◀╌╌╌╌╌ ping ╌╌ peer        UDP from the peer, even if the first ping was lost
+//!   this node ◀── Time ───── peer        TCP from the peer, which compares the clocks
+//!   this node ◀── reply ──── peer        when the peer last received a datagram
 //! ```
 
 use std::collections::HashMap;
@@ -27,48 +26,48 @@ use crate::base::{NodeId, NodeName, time};
 use crate::cluster::calls::MOST_ASKED;
 use crate::cluster::{AbsentPeer, Cluster, NoAnswer, PeerAnswer};
 
-/// How long a peer tries to call back: less than it is waited for.
-const BACK_TIMEOUT: Duration = Duration::from_millis(1200);
-/// Datagrams of a ping, for some are lost, and the time between two.
+/// Time allowed for a peer's callback. It must be shorter than the caller's timeout.
+const CALLBACK_TIMEOUT: Duration = Duration::from_millis(1200);
+/// Each ping is sent several times, because datagrams can be lost.
 const PINGS: usize = 3;
 const PING_PAUSE: Duration = Duration::from_millis(50);
-/// Until what came of a ping shows, also from the other side of the world.
+/// Time allowed for ping replies, enough for an intercontinental round trip.
 const PING_WAIT: Duration = Duration::from_millis(400);
-/// A peer that got a datagram this many seconds before it is asked got one of the ping: the stream
-/// that asks it may have taken a while.
+/// A datagram received this many seconds before the query counts as the ping, because the TCP call
+/// may have been slow.
 const RECENT_S: f64 = 2.0;
 
-/// What a peer says of the node that asks.
+/// A peer's report on its connectivity with the querying node. The field names are a wire format.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Hearing {
-    /// Seconds since a datagram of it came; `None`: none did.
+    /// Seconds since the last datagram from the querying node, if any.
     heard_s: Option<f64>,
-    /// How far its clock is ahead of the peer's, milliseconds.
+    /// How far the querying node's clock is ahead, in milliseconds.
     ahead_ms: Option<i64>,
-    /// Why it could not be called back.
+    /// Why the callback failed.
     fault: Option<String>,
-    /// Whether it has sent datagrams back; a node of an older version does not.
+    /// Whether the peer sent its own ping. Older versions do not.
     #[serde(default)]
     pinged: bool,
 }
 
 impl Node {
-    /// What this node says to one that asks whether it is heard.
+    /// Tests connectivity back to the peer with this ID and name.
     pub(super) async fn hearing(&self, id: &str, name: &str) -> Hearing {
         let Some(cluster) = &self.cluster else { return Hearing::default() };
         let contacts = cluster.contacts();
-        let asker = contacts.iter().find(|contact| contact.node.to_string() == id);
-        let heard_s = asker.and_then(|asker| asker.heard).map(since);
+        let caller = contacts.iter().find(|contact| contact.node.to_string() == id);
+        let heard_s = caller.and_then(|caller| caller.heard).map(since);
         let Ok(question) = serde_json::to_vec(&Question::Time) else { return Hearing::default() };
-        let (name, began) = (NodeName::from(name), time::unix_ms());
+        let (name, started) = (NodeName::from(name), time::unix_ms());
         let calling = async {
             let calling = cluster.call_peers(Some(&name), question);
-            let answers = timeout(BACK_TIMEOUT, calling).await;
-            (answers, began.midpoint(time::unix_ms()))
+            let answers = timeout(CALLBACK_TIMEOUT, calling).await;
+            (answers, started.midpoint(time::unix_ms()))
         };
         let pinging = async {
-            if let Some(asker) = asker {
-                ping(cluster, Some(asker.node)).await;
+            if let Some(caller) = caller {
+                ping(cluster, Some(caller.node)).await;
             }
         };
         let ((answers, middle), ()) = tokio::join!(calling, pinging);
@@ -78,15 +77,14 @@ impl Node {
                 Ok(theirs) => (Some(theirs.cast_signed() - middle.cast_signed()), None),
                 Err(why) => (None, Some(why)),
             },
-            Ok(Some(Err(why))) => (None, stream_fault(&why)),
-            // It is no member to this one.
+            Ok(Some(Err(why))) => (None, transport_error(&why)),
             Ok(None) => (None, Some("does not list this node as a member".to_owned())),
-            Err(_) => (None, Some(format!("did not respond within {BACK_TIMEOUT:?}"))),
+            Err(_) => (None, Some(format!("did not respond within {CALLBACK_TIMEOUT:?}"))),
         };
-        Hearing { heard_s, ahead_ms, fault, pinged: asker.is_some() }
+        Hearing { heard_s, ahead_ms, fault, pinged: caller.is_some() }
     }
 
-    /// Asks every peer.
+    /// Tests connectivity with every peer.
     pub(super) async fn peer_links(self: &Arc<Self>) -> PeerLinks {
         let Some(cluster) = &self.cluster else { return PeerLinks::default() };
         let members = cluster.members();
@@ -96,7 +94,7 @@ impl Node {
         let question =
             Question::Hearing { id: own.node_id.to_string(), name: own.name.to_string() };
         let question = serde_json::to_vec(&question).unwrap_or_default();
-        let began = time::now();
+        let started = time::now();
         ping(cluster, None).await;
         tokio::time::sleep(PING_WAIT).await;
         let absent = cluster.absent().into_iter().take(MOST_ASKED).map(absent_link);
@@ -107,12 +105,13 @@ impl Node {
         let link = |PeerAnswer { node, answer }: PeerAnswer| {
             let member = members.iter().find(|member| member.name == node && !member.own);
             let last = member.and_then(|member| *heard.get(&member.node_id)?);
-            let back = last.is_some_and(|last| last >= began);
+            let back = last.is_some_and(|last| last >= started);
             let answer = answer.map(|answer| read::<Hearing>(&answer));
             let (mut reached, reached_back) =
-                came(answer.as_ref().ok().and_then(|a| a.as_ref().ok()), back);
+                reachability(answer.as_ref().ok().and_then(|a| a.as_ref().ok()), back);
             if back && answer.as_ref().is_err_and(NoAnswer::turned_away) {
-                // It lives, and has given this node up: it hears nothing of it.
+                // The peer is alive but has declared this node failed, so it receives nothing from
+                // it.
                 reached = Some(false);
             }
             let link = PeerLink {
@@ -132,7 +131,7 @@ impl Node {
                     ..link
                 },
                 Ok(Err(why)) => PeerLink { unasked: Some(why), ..link },
-                Err(why) => match stream_fault(&why) {
+                Err(why) => match transport_error(&why) {
                     Some(fault) => PeerLink { fault: Some(fault), ..link },
                     None => PeerLink { unasked: Some(why.to_string()), ..link },
                 },
@@ -142,14 +141,14 @@ impl Node {
     }
 }
 
-/// What comes from a peer that is no member now, and whether it takes streams. It is sent nothing: it
-/// would not answer one that is no member to it either.
+/// Probes a peer that is not an active member with a TCP connect. No request is sent, because the
+/// peer would not respond to a non-member.
 async fn absent_link(peer: AbsentPeer) -> AbsentLink {
-    let opened = timeout(BACK_TIMEOUT, TcpStream::connect(peer.sync)).await;
+    let opened = timeout(CALLBACK_TIMEOUT, TcpStream::connect(peer.sync)).await;
     let (fault, refused, hangs) = match opened {
         Ok(Ok(stream)) => (None, false, hangs(stream).await),
         Ok(Err(why)) => (Some(why.to_string()), why.kind() == ErrorKind::ConnectionRefused, false),
-        Err(_) => (Some(format!("timed out after {BACK_TIMEOUT:?}")), false, false),
+        Err(_) => (Some(format!("timed out after {CALLBACK_TIMEOUT:?}")), false, false),
     };
     AbsentLink {
         node: peer.name.to_string(),
@@ -163,31 +162,32 @@ async fn absent_link(peer: AbsentPeer) -> AbsentLink {
     }
 }
 
-/// Whether nobody ends `stream` although nothing will come on it: then the kernel has taken it, and no node.
+/// Whether the peer fails to close `stream` after EOF, which means that the kernel accepted the
+/// connection but the process is hung.
 async fn hangs(mut stream: TcpStream) -> bool {
     let ended = async {
         stream.shutdown().await?;
         stream.read(&mut [0]).await
     };
-    timeout(BACK_TIMEOUT, ended).await.is_err()
+    timeout(CALLBACK_TIMEOUT, ended).await.is_err()
 }
 
-/// What `why` says against the stream; `None`: the node behind it had its reasons.
-fn stream_fault(why: &NoAnswer) -> Option<String> {
+/// Returns `why` if it is a transport failure, and `None` if the peer itself declined.
+fn transport_error(why: &NoAnswer) -> Option<String> {
     let of_stream = matches!(why, NoAnswer::TimedOut | NoAnswer::Failed(_)) && !why.turned_away();
     of_stream.then(|| why.to_string())
 }
 
-/// Whether datagrams came to a peer and back from it just now, as far as that is known: by what the
-/// peer says, and whether anything of it came `back`.
-fn came(hearing: Option<&Hearing>, back: bool) -> (Option<bool>, Option<bool>) {
+/// Returns whether datagrams reached the peer and came back, or `None` where unknown. `back` is
+/// whether any datagram arrived from it.
+fn reachability(hearing: Option<&Hearing>, back: bool) -> (Option<bool>, Option<bool>) {
     let there = hearing.map(|hearing| hearing.heard_s.is_some_and(|since| since < RECENT_S));
-    // It has sent something if it heard the ping, or sent one of its own.
+    // The peer has sent something if it received the ping or sent its own.
     let sent = there == Some(true) || hearing.is_some_and(|hearing| hearing.pinged);
     (there, (back || sent).then_some(back))
 }
 
-/// Sends peers, or one, datagrams that they answer.
+/// Pings one peer, or all of them.
 async fn ping(cluster: &Cluster, to: Option<NodeId>) {
     for _ in 0..PINGS {
         cluster.ping_peers(to);
@@ -204,20 +204,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_said_of_datagrams_is_what_is_known() {
+    fn reachability_is_reported_only_when_known() {
         let hearing = |heard_s, pinged| Hearing { heard_s, pinged, ..Hearing::default() };
         for (hearing, back, want) in [
             (Some(hearing(Some(0.4), true)), true, (Some(true), Some(true))),
             (Some(hearing(Some(0.4), true)), false, (Some(true), Some(false))),
             (Some(hearing(Some(5.0), true)), true, (Some(false), Some(true))),
             (Some(hearing(None, true)), false, (Some(false), Some(false))),
-            // A node of an older version answers pings, and sends none.
+            // Older versions reply to pings but do not send their own.
             (Some(hearing(Some(0.4), false)), false, (Some(true), Some(false))),
             (Some(hearing(Some(5.0), false)), false, (Some(false), None)),
             (None, false, (None, None)),
             (None, true, (None, Some(true))),
         ] {
-            assert_eq!(came(hearing.as_ref(), back), want, "{hearing:?}, {back}");
+            assert_eq!(reachability(hearing.as_ref(), back), want, "{hearing:?}, {back}");
         }
         let older = r#"{"heard_s":0.1,"ahead_ms":3,"fault":null}"#;
         assert!(!serde_json::from_str::<Hearing>(older).unwrap().pinged);

@@ -1,6 +1,5 @@
-//! The log: to stderr, as text or JSON, at the level of the configuration; a reload changes the
-//! level. A thread of its own writes it: when stderr is no longer read, lines are lost, and no
-//! worker waits.
+//! Sets up logging to stderr, as text or JSON. A reload can change the level. A dedicated thread
+//! writes the log and drops lines if stderr blocks, so workers never wait.
 
 use std::io::{self, Write};
 
@@ -12,14 +11,13 @@ use tracing_subscriber::{EnvFilter, Layer, Registry, fmt, reload};
 use crate::base::text::escape_controls;
 use crate::config::{LogFormat, LogPlan};
 
-/// The installed log; changes the level later. Dropping it waits a moment until all lines are
-/// written.
+/// A handle to the installed logger. Dropping it briefly waits for pending lines to be written.
 pub(crate) struct Log {
     level: Option<reload::Handle<EnvFilter, Registry>>,
     _writer: WorkerGuard,
 }
 
-/// Installs the process's subscriber; when there is one already, that one stays.
+/// Installs the global subscriber, unless one is already installed.
 pub(crate) fn init(plan: &LogPlan) -> Log {
     let (filter, handle) = reload::Layer::new(filter(&plan.level));
     let (stderr, writer) = tracing_appender::non_blocking(Escaping(io::stderr()));
@@ -33,17 +31,17 @@ pub(crate) fn init(plan: &LogPlan) -> Log {
 }
 
 impl Log {
-    /// Takes over the level of a reloaded plan; the format stays until a restart.
+    /// Applies the level of a reloaded plan. Changing the format requires a restart.
     pub(super) fn change_level(&self, plan: &LogPlan) {
         if let Some(handle) = &self.level {
-            // Fails only when the subscriber is gone, and the log with it.
+            // Fails only if the subscriber has been dropped.
             let _ = handle.reload(filter(&plan.level));
         }
     }
 }
 
-/// The filter for a level that `config` has validated; libraries log warnings only, and `h2` none, for
-/// clients can cause them at will.
+/// Builds the filter for a validated level. Libraries log only warnings and errors, and `h2` only
+/// errors, because clients can trigger its warnings at will.
 fn filter(level: &str) -> EnvFilter {
     let text = if level.contains(['=', ',']) {
         level.to_owned()

@@ -1,5 +1,5 @@
-//! The node: joins the proxy and the cluster. Boot, build the next snapshot, reload by one publish,
-//! drain.
+//! A node connects the proxy and the cluster. This module handles startup, reloads, listening
+//! sockets and graceful shutdown, and implements the admin API's view of the node.
 //!
 //! ```text
 //! plan ─┬─ pools, limiters (carried over when unchanged) ─┐
@@ -7,8 +7,8 @@
 //!       └─ cluster: usage ⇄ levels, verdicts ⇄ votes ─────┘
 //! ```
 //!
-//! Nothing here is process-wide but what `run` does for the command line (signals, the log): the
-//! demo and the tests run several nodes in one process.
+//! Only `run` touches process-wide state (signals and logging), so the demo and the tests can run
+//! several nodes in one process.
 
 mod admin_view;
 mod boot;
@@ -21,7 +21,6 @@ mod disk_writes;
 mod drain;
 mod events;
 mod expiry;
-mod problems;
 mod instance;
 mod last_good;
 mod limited_clients;
@@ -32,15 +31,16 @@ mod overlay;
 mod overrides;
 mod overview;
 mod peer_calls;
+mod problems;
 mod reload;
 mod reload_status;
 mod resolved_names;
+mod round_robin;
 mod run;
 mod service_manager;
 mod shared_clients;
 mod shown_config;
 mod tickets;
-mod round_robin;
 
 pub use boot::BootError;
 pub use instance::Node;

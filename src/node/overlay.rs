@@ -1,13 +1,12 @@
-//! The configuration with the overrides applied: which backends a rule really has, and which of
-//! them take no new connections. A pure function of the file's plan and the overrides, so that the
-//! result is the same after a reload, after a restart, and on every node with the same file.
+//! Applies backend overrides to the configuration. The result is a pure function of the plan and
+//! the overrides, so it is the same after a reload or restart and on every node with the same file.
 //!
-//! A rule has a pool for its own backends, and one for each group of its routes. Overrides know a
-//! pool by its name, which for a route is `rule/route`: nodes that know no routes have no rule of
-//! that name, and leave the override alone.
+//! A rule has one pool for its own backends and one for each group of its routes. Overrides
+//! identify a pool by name, which is `rule/route` for a route. Nodes without route support have no
+//! rule with that name and ignore the override.
 //!
-//! An override of a backend applies while the file configures that backend as it did when the
-//! override was made; a reload that changes this very backend thus ends it on that node.
+//! An override applies only while its backend is configured as it was when the override was issued.
+//! A reload that changes that backend ends the override on that node.
 
 use std::collections::{HashMap, HashSet};
 use std::iter;
@@ -28,13 +27,13 @@ pub(super) struct OverrideEntry {
     pub(super) target: BackendRef,
     pub(super) value: OverrideValue,
     pub(super) by: String,
-    /// About when it was made, milliseconds since 1970.
+    /// Approximate issue time, in Unix milliseconds.
     pub(super) since_ms: u64,
     /// Why it does not apply on this node.
     pub(super) idle: Option<&'static str>,
 }
 
-/// A hash of how a backend is configured; 0: it is not.
+/// Hashes a backend's configuration. Returns 0 if the backend is not configured.
 pub(super) fn fingerprint(configured: Option<&BackendPlan>) -> u64 {
     configured.map_or(0, |backend| {
         let BackendPlan { address, weight, backup, max_connections, .. } = backend;
@@ -48,7 +47,7 @@ pub(super) fn pools(rule: &RulePlan) -> impl Iterator<Item = &PoolPlan> {
     iter::once(&rule.pool).chain(rule.http.iter().flat_map(HttpPlan::pools))
 }
 
-/// As [`pools`], to change.
+/// The mutable version of [`pools`].
 pub(super) fn pools_mut(rule: &mut RulePlan) -> impl Iterator<Item = &mut PoolPlan> {
     let routes = rule.http.iter_mut().flat_map(|http| &mut http.routes);
     let groups = routes.flat_map(|route| match &mut route.action {
@@ -58,12 +57,12 @@ pub(super) fn pools_mut(rule: &mut RulePlan) -> impl Iterator<Item = &mut PoolPl
     iter::once(&mut rule.pool).chain(groups.map(|group| &mut group.pool))
 }
 
-/// All pools by the names that overrides know them by.
+/// All pools, by the names that overrides use.
 fn pools_by_name(plan: &Plan) -> HashMap<&RuleName, &PoolPlan> {
     plan.rules.iter().flat_map(pools).map(|pool| (&pool.rule, pool)).collect()
 }
 
-/// The pool that overrides know by `name`.
+/// Finds a pool by the name that overrides use.
 pub(super) fn pool_named<'a>(plan: &'a Plan, name: &RuleName) -> Option<&'a PoolPlan> {
     plan.rules.iter().flat_map(pools).find(|pool| pool.rule == *name)
 }
@@ -90,8 +89,8 @@ fn applies(value: OverrideValue, configured: Option<&BackendPlan>) -> bool {
     }
 }
 
-/// Overrides of backends that are not lifted or over: backend, version, value, and whether it is a
-/// drain.
+/// The backend overrides that are neither lifted nor expired: backend, version, value, and whether
+/// it is a drain.
 fn active(
     store: &OverrideStore,
     now: Instant,
@@ -107,7 +106,7 @@ fn active(
     )
 }
 
-/// `plan` with the overrides applied: backends added, removed and with other weights.
+/// Returns `plan` with backends added, removed and reweighted by the overrides.
 pub(super) fn apply(plan: &Plan, store: &OverrideStore, now: Instant) -> Plan {
     let mut changes: HashMap<&RuleName, Vec<(&Endpoint, OverrideValue)>> = HashMap::new();
     for (target, _, entry, drain) in active(store, now) {
@@ -124,7 +123,7 @@ pub(super) fn apply(plan: &Plan, store: &OverrideStore, now: Instant) -> Plan {
     plan
 }
 
-/// Applies `changes` to a pool as the file has it.
+/// Applies `changes` to a configured pool.
 fn change(pool: &mut PoolPlan, changes: &[(&Endpoint, OverrideValue)]) {
     let mut added = Vec::new();
     let file = pool.clone();
@@ -146,7 +145,7 @@ fn change(pool: &mut PoolPlan, changes: &[(&Endpoint, OverrideValue)]) {
             _ => {}
         }
     }
-    // Sorted, so that every node has the same order, in whatever order the overrides came.
+    // Sort, so that the order is equal on every node regardless of when the overrides arrived.
     added.sort_by(|a: &BackendPlan, b| a.address.cmp(&b.address));
     pool.backends.extend(added);
 }
@@ -155,7 +154,7 @@ fn added_backend(backend: &Endpoint, weight: u32, tls: Option<&Arc<OriginatePlan
     BackendPlan { weight, tls: tls.cloned(), ..BackendPlan::new(backend.clone()) }
 }
 
-/// The drains that end live connections, with their versions.
+/// The drains that close open connections, with their versions.
 pub(super) fn cut_drains(
     file: &Plan,
     store: &OverrideStore,
@@ -170,7 +169,7 @@ pub(super) fn cut_drains(
     active(store, now).filter_map(cuts).collect()
 }
 
-/// For each pool of `file` the backends that take no new connections.
+/// The drained backends of each pool in `file`.
 pub(super) fn drained<'a>(
     file: &'a Plan,
     store: &OverrideStore,
@@ -194,7 +193,9 @@ pub(super) fn entries(plan: &Plan, store: &OverrideStore, now: Instant) -> Vec<O
     let mut all: Vec<OverrideEntry> = active(store, now)
         .map(|(target, since_ms, entry, _)| {
             let idle = match pools.get(&target.rule) {
-                None if target.rule.0.contains('/') => Some("this node has no rule or route with this name"),
+                None if target.rule.0.contains('/') => {
+                    Some("this node has no rule or route with this name")
+                }
                 None => Some("this node has no rule with this name"),
                 Some(pool) if !applies(entry.value, configured(pool, &target.backend)) => {
                     Some("the backend's configuration differs from when the override was issued")
@@ -252,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn overrides_add_remove_and_weigh_until_the_file_changes_that_backend() {
+    fn overrides_apply_until_the_backend_is_reconfigured() {
         let now = time::now();
         let file = plan("\"10.0.0.1:80\", \"10.0.0.2:80\"");
         let fingerprint_of = |plan: &Plan, backend: &str| {
@@ -288,20 +289,20 @@ mod tests {
         // The file gains another backend: the overrides still apply.
         let more = plan("\"10.0.0.1:80\", \"10.0.0.2:80\", \"10.0.0.3:80\"");
         assert_eq!(applied(&more).len(), 4);
-        // One of them changes, another is in the file now.
+        // One backend changes, and an added one is now in the file.
         let other =
             plan("\"10.0.0.1:80\", { address: \"10.0.0.2:80\", weight: 7 }, \"10.0.0.9:80\"");
         assert_eq!(applied(&other), ["10.0.0.2:80 7", "10.0.0.9:80 1", "10.0.0.8:80 3"]);
         assert!(drained(&other).is_empty());
         let idle = entries(&other, &store, now).iter().filter(|entry| entry.idle.is_some()).count();
         assert_eq!(idle, 3);
-        // What the file no longer has cannot be removed or weighed.
+        // Removals and weights do not apply to backends that left the file.
         let less = plan("\"10.0.0.3:80\"");
         assert_eq!(applied(&less), ["10.0.0.3:80 1", "10.0.0.8:80 3", "10.0.0.9:80 2"]);
     }
 
     #[test]
-    fn overrides_of_a_route_leave_the_same_backend_alone_elsewhere() {
+    fn route_overrides_do_not_affect_other_pools() {
         let text = r#"
 rules:
   - name: web
@@ -349,9 +350,9 @@ rules:
         assert_eq!(idle.collect::<Vec<_>>(), ["this node has no rule or route with this name"]);
     }
 
-    /// Nodes of several versions compare them: a drain must apply on all.
+    /// Nodes of different versions compare fingerprints, and a drain must apply on all of them.
     #[test]
-    fn fingerprints_are_those_of_released_versions() {
+    fn fingerprints_match_released_versions() {
         let file =
             plan("{ address: \"10.0.0.1:80\", weight: 3, max_connections: 5 }, \"10.0.0.2:80\"");
         let fingerprints: Vec<u64> =
@@ -360,7 +361,7 @@ rules:
     }
 
     #[test]
-    fn two_nodes_that_remove_the_two_backends_leave_an_empty_rule_and_no_panic() {
+    fn concurrent_removals_can_leave_a_rule_empty() {
         let file = plan("\"10.0.0.1:80\", \"10.0.0.2:80\"");
         let fingerprint_at = |at: usize| fingerprint(Some(&file.rules[0].pool.backends[at]));
         let store = store(&[

@@ -1,8 +1,8 @@
-//! Overrides brought into effect on this node, from whichever node they come.
+//! Applies overrides to this node, whichever node issued them.
 //!
-//! Those that are ordered here take effect before the answer. A change of a rule's backends is like a reload of that
-//! rule: pools keep what did not change, new backends are checked, live connections keep what they
-//! began with; it waits for a reload that is under way.
+//! Overrides issued here take effect before the response is sent. A backend change works like a
+//! reload of its rule: unchanged state is kept, new backends are health-checked, and open
+//! connections are unaffected. It waits for any reload in progress.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -19,14 +19,14 @@ use crate::crdt::Register;
 use crate::proxy::Snapshot;
 use crate::traffic::Bans;
 
-/// The target of this file's log events, as `log.level` names it.
+/// The log target of this file, which operators may use in `log.level`.
 const LOG: &str = "tidegate::node::acts";
 
-/// The least time between two applications, so that many overrides at once are applied together.
+/// Minimum time between updates, so that a burst of overrides is applied as one batch.
 const BATCH_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Bans that are published at once with each new one.
-const MOST_AT_ONCE: usize = 4096;
+/// Maximum number of bans for which a new ban is published synchronously.
+const MAX_SYNC_BANS: usize = 4096;
 
 /// A ban, as `tidegate bans` shows it.
 pub(super) struct BanEntry {
@@ -34,12 +34,12 @@ pub(super) struct BanEntry {
     pub(super) cut: bool,
     pub(super) ends: Option<Instant>,
     pub(super) by: String,
-    /// About when it was made, milliseconds since 1970.
+    /// Approximate issue time, in Unix milliseconds.
     pub(super) since_ms: u64,
 }
 
 impl Node {
-    /// The bans in force, sorted by address.
+    /// The active bans, sorted by address.
     pub(super) fn bans(&self) -> Vec<BanEntry> {
         let now = time::now();
         let mut bans = self.overrides.with_store(|store| ban_entries(store, now));
@@ -47,7 +47,7 @@ impl Node {
         bans
     }
 
-    /// The number of bans in force.
+    /// The number of active bans.
     pub(super) fn ban_count(&self) -> usize {
         let now = time::now();
         self.overrides.with_store(|store| {
@@ -61,7 +61,7 @@ impl Node {
         self.overrides.with_store(|store| overlay::entries(&plan, store, now))
     }
 
-    /// The number of overrides in force, by kind.
+    /// The number of active overrides, by kind.
     pub(super) fn override_counts(&self) -> Vec<(&'static str, u64)> {
         let now = time::now();
         let mut counts = [("ban", 0), ("drain", 0), ("backend", 0)];
@@ -78,9 +78,9 @@ impl Node {
         counts.into()
     }
 
-    /// Publishes the bans to the workers, and closes the live connections that new bans close.
+    /// Publishes the bans to the workers, and closes open connections for new bans that require it.
     pub(super) fn publish_bans(&self) {
-        // One at a time, or an older state might be published last.
+        // Hold the lock throughout, or an older state might be published last.
         let mut before = self.closing_bans.lock();
         let now = time::now();
         let bans: Vec<(IpNet, bool, u64)> = self.overrides.with_store(|store| {
@@ -105,9 +105,9 @@ impl Node {
         }
     }
 
-    /// Gives each pool of `snapshot` the backends that take no new connections.
+    /// Updates the drained backends of each pool in `snapshot`.
     pub(super) fn drain_pools(&self, plan: &Plan, snapshot: &Snapshot) {
-        // One at a time, or an older state might be set last.
+        // Hold the lock throughout, or an older state might be set last.
         let _turn = self.draining_pools.lock();
         let now = time::now();
         let mut drained = self.overrides.with_store(|store| overlay::drained(plan, store, now));
@@ -122,7 +122,8 @@ impl Node {
             if let Some(drained) = drained.remove(name) {
                 pool.drain(drained);
             }
-            // After that: a connection that is being made is cut, or goes elsewhere.
+            // Close after draining, so that a connection in progress is either closed or sent
+            // elsewhere.
             for target in new.iter().filter(|target| target.rule == *name) {
                 pool.cut_drained(&target.backend);
             }
@@ -130,16 +131,17 @@ impl Node {
         *before = cuts;
     }
 
-    /// Brings new bans into effect before whoever ordered them goes on. Where there are many, that
-    /// takes its time and is left to the task, which does it once for all that come together.
-    pub(super) fn apply_bans_at_once(&self) {
-        if self.ban_count() <= MOST_AT_ONCE {
+    /// Applies new bans before the caller continues. With many bans this is slow, so it is left to
+    /// the background task, which batches them.
+    pub(super) fn apply_bans_now(&self) {
+        if self.ban_count() <= MAX_SYNC_BANS {
             self.publish_bans();
         }
     }
 
-    /// The same for drains and changes of backends; the latter wait for a reload that is under way.
-    pub(super) fn apply_backends_at_once(&self) {
+    /// Applies drains and backend changes before the caller continues. During a reload, backend
+    /// changes are left to the background task.
+    pub(super) fn apply_backends_now(&self) {
         self.drain_pools(&self.plan(), &self.snapshot.current());
         if let Ok(_order) = self.listeners.try_lock() {
             self.rebuild_pools();
@@ -147,16 +149,16 @@ impl Node {
     }
 
     async fn apply_overrides(&self) {
-        if !self.has_other_backends() {
+        if !self.backends_changed() {
             return;
         }
-        // The lock orders reloads; one that came first has applied the overrides as well.
+        // The lock serializes reloads, and a reload that ran first has applied the overrides too.
         let _order = self.listeners.lock().await;
         self.rebuild_pools();
     }
 
-    /// Whether the pools at work differ from the plan with the overrides applied.
-    fn has_other_backends(&self) -> bool {
+    /// Whether the active pools differ from the plan with the overrides applied.
+    fn backends_changed(&self) -> bool {
         let running = self.running_plan();
         let snapshot = self.snapshot.current();
         running.rules.iter().any(|wanted| {
@@ -165,16 +167,16 @@ impl Node {
         })
     }
 
-    /// Rebuilds the pools whose backends differ from the plan with the overrides applied. The caller
-    /// holds the lock that orders reloads.
+    /// Rebuilds the pools whose backends differ from the plan with the overrides applied. The
+    /// caller must hold the `listeners` lock.
     fn rebuild_pools(&self) {
-        if !self.has_other_backends() {
+        if !self.backends_changed() {
             return;
         }
         let previous = self.snapshot.current();
         let next = match build::snapshot(&self.running_plan(), &previous, &self.rule_deps) {
             Ok(next) => next,
-            // Only the access log can fail, which is open already.
+            // Only opening the access log could fail, and it is already open.
             Err(error) => return tracing::error!(target: LOG, %error, "cannot change backends"),
         };
         self.publish_snapshot(next, &previous);
@@ -205,7 +207,7 @@ fn ban_entries(store: &OverrideStore, now: Instant) -> Vec<BanEntry> {
     store.clients().filter_map(entry_of).collect()
 }
 
-/// Keeps bans and drains in effect, as they come and as they end.
+/// Applies bans and drains as they are issued and as they expire.
 pub(super) async fn maintain_bans_and_drains(node: Weak<Node>, changed: Arc<Notify>) {
     loop {
         let due = {
@@ -223,8 +225,7 @@ pub(super) async fn maintain_bans_and_drains(node: Weak<Node>, changed: Arc<Noti
     }
 }
 
-/// Keeps changes of backends in effect. A task of its own, since a reload that is under way may
-/// hold it up.
+/// Applies backend changes. This is a separate task because a reload can block it.
 pub(super) async fn maintain_backends(node: Weak<Node>, changed: Arc<Notify>) {
     loop {
         {
@@ -236,9 +237,8 @@ pub(super) async fn maintain_backends(node: Weak<Node>, changed: Arc<Notify>) {
     }
 }
 
-/// Ends live connections whose backend went down or was drained, whenever `cut` says that there are
-/// some.
-pub(super) async fn close_cut(node: Weak<Node>, cut: Arc<Notify>) {
+/// Closes open connections to failed or drained backends whenever `cut` is notified.
+pub(super) async fn close_cut_connections(node: Weak<Node>, cut: Arc<Notify>) {
     loop {
         cut.notified().await;
         let Some(node) = node.upgrade() else { return };

@@ -1,5 +1,5 @@
-//! The overview of the cluster: what this node says of itself, and what it makes of the answers of
-//! all while somebody looks.
+//! The cluster overview: produces this node's report, and combines the reports of all nodes while
+//! there are subscribers.
 
 mod backends;
 
@@ -10,9 +10,9 @@ use tokio::sync::watch;
 use tokio::time::{interval_at, sleep};
 
 use super::admin_view::AdminView;
-use super::problems::Cause;
 use super::instance::Node;
 use super::peer_calls::Question;
+use super::problems::Cause;
 use crate::admin::NodeApi;
 use crate::admin::api_types::FromNodes;
 use crate::admin::overview::history::backends::BackendReport;
@@ -29,17 +29,17 @@ use crate::proxy::{Level, Reason, RequestCounts, Rule};
 use crate::traffic::ConnectionCaps;
 use crate::upstream::{BackendState, BackendStatus, Pool};
 
-/// Between two overviews, and between two questions to the peers.
-const EVERY: Duration = Duration::from_secs(1);
-/// Within this time the first one is there, whoever has answered.
-const FIRST: Duration = Duration::from_millis(500);
+/// Interval between overviews, and between peer queries.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The first overview is published within this time, even if peers have not responded.
+const FIRST_DEADLINE: Duration = Duration::from_millis(500);
 
-/// What the plots of an answer may take: the rest of it has room beside them.
-const MOST_PLOTS: usize = MOST_ANSWER / 4 * 3;
+/// Size limit of the time series, which leaves room for the rest of a response.
+const MAX_PLOT_BYTES: usize = MOST_ANSWER / 4 * 3;
 /// Size limit of the per-backend traffic, which is never requested together with the plots.
 const MAX_BACKEND_BYTES: usize = MOST_ANSWER / 2;
 
-/// Counts traffic at the end of every step, as long as the node lives.
+/// Samples the traffic counters at the end of every step, until the node is dropped.
 pub(super) async fn record_traffic(node: Weak<Node>) {
     loop {
         sleep(Duration::from_millis(STEP_MS - time::unix_ms() % STEP_MS)).await;
@@ -49,7 +49,7 @@ pub(super) async fn record_traffic(node: Weak<Node>) {
         let snapshot = node.snapshot.current();
         let pools: Vec<_> = snapshot.rules.iter().flat_map(|rule| backends::totals(rule)).collect();
         node.traffic.lock().backends.record(pools);
-        node.look_for_faults();
+        node.current_problems();
     }
 }
 
@@ -70,11 +70,11 @@ impl Node {
         all
     }
 
-    /// What is wrong here, and since when the configuration runs.
-    fn look_for_faults(&self) -> (Vec<Fault>, f64) {
+    /// Returns the current problems and the time at which the configuration became active.
+    fn current_problems(&self) -> (Vec<Fault>, f64) {
         let now = (time::unix_ms() / 1000) as f64;
-        let (causes, plan) = (fault_causes(self), self.plan());
-        let mut times = self.fault_times.lock();
+        let (causes, plan) = (problem_causes(self), self.plan());
+        let mut times = self.problem_times.lock();
         (times.faults(causes, now), times.config_since(&plan.digest, now))
     }
 
@@ -87,9 +87,9 @@ impl Node {
         let active = active.map(|rule| (rule.plan.name.to_string(), rule.stats.counts().active));
         let mut limited = self.limited_clients(None);
         limited.select(|_| true, Some(MOST_CLIENTS));
-        let (faults, config_since) = self.look_for_faults();
+        let (faults, config_since) = self.current_problems();
         let history = self.traffic.lock();
-        let plots = points.then(|| history.plots(MOST_PLOTS)).into_iter().flatten();
+        let plots = points.then(|| history.plots(MAX_PLOT_BYTES)).into_iter().flatten();
         NodePart {
             faults,
             config_since: Some(config_since),
@@ -106,19 +106,19 @@ impl Node {
             fullness: snapshot.rules.iter().flat_map(|rule| fullness(rule)).collect(),
             certificates: status.certificates,
             points: plots.map(|(subject, points)| (subject.clone(), points.clone())).collect(),
-            // Where nothing happens there is nothing to add up: mostly that is nearly everywhere.
+            // Omit idle subjects, which are usually the majority.
             traffic: history.now().filter(|(_, now)| *now != Traffic::default()).collect(),
         }
     }
 
-    /// The plots of the last minutes, of all nodes together.
+    /// The recent time series, summed across all nodes.
     pub(super) async fn overview_plots(self: &Arc<Self>) -> Plots {
         let question = Question::Overview { points: true, backends: false };
         let answers = self.ask_all::<NodePart>(&question).await;
         joined_points(answers.nodes.iter().map(|answer| &answer.answer))
     }
 
-    /// The overview, anew every second.
+    /// Subscribes to the overview, which is refreshed every second.
     pub(super) fn overviews(self: &Arc<Self>) -> watch::Receiver<Arc<Overview>> {
         let mut running = self.overviews.lock();
         if let Some(sender) = &*running {
@@ -143,8 +143,8 @@ impl Node {
         joined(&views, answers, time::unix_ms())
     }
 
-    /// Ends the overviews when nobody looks any more; whether it did.
-    fn nobody_looks(&self, sender: &watch::Sender<Arc<Overview>>) -> bool {
+    /// Unregisters the publisher and returns true if there are no subscribers left.
+    fn stop_if_unobserved(&self, sender: &watch::Sender<Arc<Overview>>) -> bool {
         let mut running = self.overviews.lock();
         let nobody = sender.receiver_count() == 0;
         if nobody {
@@ -154,33 +154,33 @@ impl Node {
     }
 }
 
-/// Publishes an overview every second until nobody looks. A peer that is slow to answer holds up only
-/// what peers say, which stays as it was.
+/// Publishes an overview every second while there are subscribers. A slow peer delays only the peer
+/// reports, whose previous values are reused.
 async fn publish_overviews(node: Weak<Node>, sender: watch::Sender<Arc<Overview>>) {
     let mut answers = Vec::new();
     // Per-backend traffic is the largest part of a report and changes once per step, so only every
     // second poll requests it.
     let mut with_backends = true;
-    let mut asking = Box::pin(ask(node.clone(), Duration::ZERO, with_backends));
-    // Who opens the page while a node is dead waits no longer than this for what is known without it.
-    let mut tick = interval_at((time::now() + FIRST).into(), EVERY);
+    let mut pending = Box::pin(query_nodes(node.clone(), Duration::ZERO, with_backends));
+    // A dead peer must not delay the first overview.
+    let mut tick = interval_at((time::now() + FIRST_DEADLINE).into(), INTERVAL);
     loop {
         tokio::select! {
-            said = &mut asking => {
-                // The first one shows everything at once.
+            reply = &mut pending => {
+                // Publish the first complete set of reports immediately.
                 if answers.is_empty() {
                     tick.reset_immediately();
                 }
-                let previous = std::mem::replace(&mut answers, said);
+                let previous = std::mem::replace(&mut answers, reply);
                 if !with_backends {
                     backends::carry_over(previous, &mut answers);
                 }
                 with_backends = !with_backends;
-                asking.set(ask(node.clone(), EVERY, with_backends));
+                pending.set(query_nodes(node.clone(), INTERVAL, with_backends));
             }
             _ = tick.tick() => {
                 let Some(node) = node.upgrade() else { return };
-                if node.nobody_looks(&sender) {
+                if node.stop_if_unobserved(&sender) {
                     return;
                 }
                 if answers.is_empty() {
@@ -194,14 +194,15 @@ async fn publish_overviews(node: Weak<Node>, sender: watch::Sender<Arc<Overview>
     }
 }
 
-/// What all nodes say, asked after `wait`.
-async fn ask(node: Weak<Node>, wait: Duration, backends: bool) -> Vec<Answer> {
+/// Queries all nodes for their reports after `wait`.
+async fn query_nodes(node: Weak<Node>, wait: Duration, backends: bool) -> Vec<Answer> {
     sleep(wait).await;
     let Some(node) = node.upgrade() else { return Vec::new() };
     let question = Question::Overview { points: false, backends };
     let FromNodes { nodes, missing } = node.ask_all(&question).await;
-    let said = nodes.into_iter().map(|said| Answer { node: said.node, part: Ok(said.answer) });
-    said.chain(missing.into_iter().map(|none| Answer { node: none.node, part: Err(none.why) }))
+    let reply = nodes.into_iter().map(|reply| Answer { node: reply.node, part: Ok(reply.answer) });
+    reply
+        .chain(missing.into_iter().map(|none| Answer { node: none.node, part: Err(none.why) }))
         .collect()
 }
 
@@ -231,24 +232,24 @@ fn totals_of(rule: &Rule) -> Vec<(Subject, Totals)> {
         times: counts.times().clone(),
         ..Totals::default()
     };
-    let (mut whole, mut all) = (RequestCounts::default(), Vec::new());
+    let (mut total, mut all) = (RequestCounts::default(), Vec::new());
     for (route, counts) in http.counts() {
-        whole.add(&counts);
+        total.add(&counts);
         all.push((subject(Some(route)), totals(&counts)));
     }
-    // The rule stands before its routes, which are left out first.
-    all.insert(0, (subject(None), Totals { up, down, ..totals(&whole) }));
+    // Put the rule first, because truncation drops entries from the end.
+    all.insert(0, (subject(None), Totals { up, down, ..totals(&total) }));
     all
 }
 
-/// How full the rule and its routes are, where that is limited or somebody waits.
+/// Concurrency and queue usage of the rule and its routes, where there is a limit or a queue.
 fn fullness(rule: &Rule) -> Vec<(Subject, Fullness)> {
     let now = time::now();
     let of = |caps: Option<&Arc<ConnectionCaps>>, pools: &[Arc<Pool>]| {
         let mut full = Fullness::default();
         if let Some(caps) = caps {
             full.active = caps.active().into();
-            full.limit = caps.plan().total.map(|most| most.get().into());
+            full.limit = caps.plan().total.map(|max| max.get().into());
             full.shared = caps.plan().shared.is_some();
             full.add_waiting(caps.waiting().into(), caps.longest_wait(now).as_secs_f64());
         }
@@ -269,16 +270,16 @@ fn fullness(rule: &Rule) -> Vec<(Subject, Fullness)> {
             (subject(Some(&route.name)), of(route.parts.caps.as_ref(), &route.parts.pools))
         })
         .collect();
-    // That of an HTTP rule is among those of its routes.
+    // An HTTP rule's own pool is included in its routes.
     let own = if rule.http.is_some() { &[][..] } else { std::slice::from_ref(&rule.pool) };
-    let mut whole = of(rule.caps.as_ref(), own);
-    routes.iter().for_each(|(_, full)| whole.add_waiting(full.waiting, full.longest_wait_s));
-    let all = std::iter::once((subject(None), whole)).chain(routes);
+    let mut total = of(rule.caps.as_ref(), own);
+    routes.iter().for_each(|(_, full)| total.add_waiting(full.waiting, full.longest_wait_s));
+    let all = std::iter::once((subject(None), total)).chain(routes);
     all.filter(|(_, full)| full.limit.is_some() || full.waiting > 0).collect()
 }
 
-/// What an operator must mend at this node.
-fn fault_causes(node: &Node) -> Vec<Cause> {
+/// The problems on this node that need an operator's attention.
+fn problem_causes(node: &Node) -> Vec<Cause> {
     let config = node.reload_status.status().error;
     let certificates = node.certificates_fault.lock().clone();
     let keys = node.keys_fault.lock().clone();
@@ -307,16 +308,16 @@ fn fault_causes(node: &Node) -> Vec<Cause> {
     ]
 }
 
-/// Those that this node checks and has found down, with what its last check says.
+/// The backends that this node's own checks report as down, with the last check result.
 fn down_backends(rule: &Rule) -> Vec<DownBackend> {
     let why = |backend: &BackendStatus| {
         let own = backend.own.filter(|own| own.verdict == Verdict::Down)?;
-        let said = &backend.last_check;
-        // No result in a row says so: the last one was good.
+        let reply = &backend.last_check;
+        // A streak of 0 means that the last check passed.
         Some(if own.streak == 0 {
-            format!("recovering, last health check passed: {said}")
+            format!("recovering, last health check passed: {reply}")
         } else {
-            said.clone()
+            reply.clone()
         })
     };
     let of_pool = |pool: &Arc<Pool>| {

@@ -1,9 +1,8 @@
-//! What nodes ask each other for their operators, so that any node can show and do what concerns
-//! all of them.
+//! Queries between nodes, which let any node report on and act on the whole cluster.
 //!
-//! One more question is a variant of [`Question`] and an arm of [`Node::answer`]; who asks it calls
-//! [`Node::ask_all`]. Questions and answers are JSON, so each may get more fields. An answer of more
-//! than 1 MiB is refused: one that may grow leaves rows off itself, and says how many.
+//! To add a query, add a variant to [`Question`] and an arm to [`Node::handle_query`], and send it
+//! with [`Node::ask_all`]. Queries and responses are JSON, so both can gain fields. A response over
+//! 1 MiB is rejected, so one that can grow must drop rows itself and report how many.
 
 use std::sync::{Arc, Weak};
 
@@ -21,61 +20,61 @@ use crate::base::time;
 use crate::cluster::calls::MOST_ANSWER;
 use crate::cluster::{NoAnswer, PeerAnswer, PeerQuestion};
 
-/// Room for what stands around an answer.
+/// Bytes reserved for the envelope around a response.
 const ENVELOPE: usize = 1024;
 
-/// What a node can be asked by its peers. Names stay as they are: nodes of several versions ask.
+/// A query from a peer. The variant and field names are a wire format.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Question {
-    /// What a view of the API shows of the node.
+    /// An admin API view of the node.
     View(View),
-    /// What the node says of itself for an overview.
+    /// The node's report for the overview.
     Overview {
-        /// Whether with the plots of the last minutes.
+        /// Whether to include the recent time series.
         points: bool,
         /// Whether to include per-backend traffic. Older nodes neither send nor read this field.
         #[serde(default)]
         backends: bool,
     },
-    /// The node's events behind this place, a cursor's text.
+    /// The node's events after this cursor.
     Events { after: String },
-    /// Whether it hears the node with this id and name, which asks.
+    /// A connectivity test with the querying node, which has this ID and name.
     Hearing { id: String, name: String },
-    /// Its clock, milliseconds since 1970.
+    /// The node's clock, in Unix milliseconds.
     Time,
-    /// The clients that the node's limits refuse, those of one rule or of all.
+    /// The clients that the node's limits reject, for one rule or all rules.
     LimitedClients { rule: Option<String> },
-    /// Its live connections, or an order to end some.
+    /// A request to list or close open connections.
     Connections(AboutConnections),
 }
 
-/// What it replies.
+/// The response envelope. The variant names are a wire format.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Reply {
-    /// The answer.
+    /// The result.
     Answer(Box<RawValue>),
-    /// Why there is none, in words.
+    /// The query failed, with this message.
     Refused(String),
-    /// The question is of a later version.
+    /// The query comes from a newer version.
     UnknownQuestion,
 }
 
-/// Answers the questions of peers, as long as the node lives.
-pub(super) async fn answer_peers(node: Weak<Node>, mut questions: Receiver<PeerQuestion>) {
+/// Handles queries from peers until the node is dropped.
+pub(super) async fn serve_peer_queries(node: Weak<Node>, mut questions: Receiver<PeerQuestion>) {
     while let Some(question) = questions.recv().await {
         let Some(node) = node.upgrade() else { return };
-        // How many there are at once is the cluster's to bound.
+        // The cluster layer bounds the number of concurrent queries.
         tokio::spawn(async move {
             let reply = match serde_json::from_slice::<Question>(&question.question) {
-                Ok(asked) => match node.answer(asked).await {
+                Ok(query) => match node.handle_query(query).await {
                     Ok(answer) => Reply::Answer(answer),
                     Err(why) => Reply::Refused(why),
                 },
                 Err(_) => Reply::UnknownQuestion,
             };
-            // Without an answer the question is refused.
+            // Dropping the query without a reply rejects it.
             if let Ok(reply) = serde_json::to_vec(&reply) {
                 question.answer(reply);
             }
@@ -84,20 +83,20 @@ pub(super) async fn answer_peers(node: Weak<Node>, mut questions: Receiver<PeerQ
 }
 
 impl Node {
-    /// What this node answers.
-    async fn answer(self: &Arc<Self>, question: Question) -> Result<Box<RawValue>, String> {
+    /// Runs a query on this node.
+    async fn handle_query(self: &Arc<Self>, question: Question) -> Result<Box<RawValue>, String> {
         match question {
             Question::View(view) => {
                 let api = AdminView(Arc::downgrade(self));
                 api.view(view).map_err(|error| error.to_string())
             }
             Question::Overview { points, backends } => {
-                written(&self.overview_part(points, backends))
+                to_json(&self.overview_part(points, backends))
             }
-            Question::Events { after } => self.own_events(&after),
-            Question::Hearing { id, name } => written(&self.hearing(&id, &name).await),
-            Question::Time => written(&time::unix_ms()),
-            Question::LimitedClients { rule } => written(&self.limited_clients(rule.as_deref())),
+            Question::Events { after } => self.local_events(&after),
+            Question::Hearing { id, name } => to_json(&self.hearing(&id, &name).await),
+            Question::Time => to_json(&time::unix_ms()),
+            Question::LimitedClients { rule } => to_json(&self.limited_clients(rule.as_deref())),
             Question::Connections(asked) => {
                 let answer = self.about_connections(&asked, MOST_ANSWER - ENVELOPE).await;
                 answer.map_err(|refused| refused.text().into_owned())
@@ -105,29 +104,29 @@ impl Node {
         }
     }
 
-    /// What a view shows of every node.
+    /// Collects a view from every node.
     pub(super) async fn view_of_all(self: &Arc<Self>, view: View) -> FromNodes<Box<RawValue>> {
         self.ask_all(&Question::View(view)).await
     }
 
-    /// Asks this node alone.
-    pub(super) async fn ask_itself<T: DeserializeOwned>(
+    /// Queries only this node.
+    pub(super) async fn query_local<T: DeserializeOwned>(
         self: &Arc<Self>,
         question: &Question,
     ) -> FromNodes<T> {
-        let own = self.answer(question.clone()).await.and_then(|answer| parse(&answer));
+        let own = self.handle_query(question.clone()).await.and_then(|answer| parse(&answer));
         let mut all = FromNodes { nodes: Vec::new(), missing: Vec::new() };
         all.add(self.name.to_string(), own);
         all
     }
 
-    /// Asks every node, this one first: the answers, and who gave none. Takes two seconds at most,
-    /// when a node does not answer.
+    /// Queries this node and then all peers. Returns the responses and the nodes that did not
+    /// respond, within 2 s.
     pub(super) async fn ask_all<T: DeserializeOwned>(
         self: &Arc<Self>,
         question: &Question,
     ) -> FromNodes<T> {
-        let mut all = self.ask_itself(question).await;
+        let mut all = self.query_local(question).await;
         let peers = match (&self.cluster, serde_json::to_vec(question)) {
             (Some(cluster), Ok(question)) => cluster.call_peers(None, question).await,
             _ => Vec::new(),
@@ -140,14 +139,14 @@ impl Node {
     }
 }
 
-fn written(answer: &impl Serialize) -> Result<Box<RawValue>, String> {
+fn to_json(answer: &impl Serialize) -> Result<Box<RawValue>, String> {
     to_raw_value(answer).map_err(|error| error.to_string())
 }
 
-/// Reads a peer's answer.
+/// Parses a peer's response.
 ///
 /// # Errors
-/// Why there is none, in words that follow its name.
+/// A phrase to display after the peer's name.
 pub(super) fn read<T: DeserializeOwned>(answer: &[u8]) -> Result<T, String> {
     match serde_json::from_slice(answer) {
         Ok(Reply::Answer(answer)) => parse(&answer),

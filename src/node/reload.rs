@@ -1,47 +1,47 @@
-//! Reload: read, build, publish once; or change nothing and log what was wrong.
+//! Reloads the configuration. A reload either applies completely, or changes nothing and logs the
+//! errors.
 
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::changes::{Changes, waiting_for_restart};
-use super::problems::ALL_FAULTS;
 use super::instance::Node;
+use super::problems::LIST_ERRORS_HINT;
 use super::run::log_warnings;
 use crate::base::events::EventKind;
 use crate::base::text::first_fault;
 use crate::cluster::transport::keyring::{self, Keyring, RingError};
 use crate::config::{self, FileFingerprints};
 
-/// What is said when a node is to read such a configuration again.
+/// The message for a reload of a configuration that came from a pipe.
 const READ_ONCE: &str = "cannot reload a configuration that was read from standard input or a pipe";
 
-/// Changed rules that are logged one by one.
-const MOST_LOGGED: usize = 20;
+/// Maximum number of changed rules that are logged individually.
+const MAX_LOGGED_RULES: usize = 20;
 
-/// Changed rules that an event names.
-const MOST_TOLD: usize = 3;
+/// Maximum number of changed rules that an event lists.
+const MAX_EVENT_RULES: usize = 3;
 
 /// The result of a reload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reload {
-    /// The new configuration is in force.
+    /// The new configuration is active.
     Applied,
-    /// The file means the same as the running configuration.
+    /// The file is equivalent to the running configuration.
     Unchanged,
-    /// The old configuration stays in force.
+    /// The file was rejected, and the previous configuration stays active.
     Refused,
 }
 
 impl Node {
     /// Reads the file at `path` again and applies all of it, or nothing.
     pub async fn reload(&self, path: &Path) -> Reload {
-        let _one_at_a_time = self.reloading.lock().await;
+        let _guard = self.reloading.lock().await;
         self.reload_status.reading();
         let done = self.read_and_apply(path).await;
         match done {
-            // Certificates are files of their own, as keys are: a fault elsewhere must not stop a
-            // rotation.
+            // An error elsewhere in the configuration must not block certificate rotation.
             Reload::Refused => drop(self.renew_certificates().await),
             Reload::Applied | Reload::Unchanged => *self.certificates_fault.lock() = None,
         }
@@ -49,25 +49,27 @@ impl Node {
     }
 
     async fn read_and_apply(&self, path: &Path) -> Reload {
-        // Keys are a file of their own: a fault elsewhere must not stop a rotation.
+        // An error elsewhere in the configuration must not block key rotation.
         let keys = self.reload_keys();
         let config::Loaded { plan, warnings, fingerprints: seen, .. } = match config::reload(path) {
             Ok(loaded) => loaded,
-            Err(faults) => {
-                *self.refused_files.lock() = faults.fingerprints().clone();
-                return self.refused(&faults);
+            Err(errors) => {
+                *self.refused_files.lock() = errors.fingerprints().clone();
+                return self.refused(&errors);
             }
         };
         *self.refused_files.lock() = if keys.is_ok() { FileFingerprints::default() } else { seen };
-        if let Err(fault) = keys {
-            return self.refused(&format_args!("`cluster.keys_file`: {fault}"));
+        if let Err(error) = keys {
+            return self.refused(&format_args!("`cluster.keys_file`: {error}"));
         }
         if plan == *self.plan() {
-            // The file may have been faulty and be as before again.
-            if !self.config_is_good() {
-                let text =
-                    format!("{} has a valid configuration file again, identical to the running \
-                         configuration", self.name);
+            // An invalid file may have been reverted.
+            if !self.config_is_valid() {
+                let text = format!(
+                    "{} has a valid configuration file again, identical to the running \
+                         configuration",
+                    self.name
+                );
                 self.tell(EventKind::ConfigReloaded, text);
             }
             // A referenced file may have changed and already have been applied by its watcher.
@@ -77,7 +79,7 @@ impl Node {
                 None => tracing::info!("reload: no changes"),
             }
             self.reload_status.applied(&plan.digest, changes);
-            // It may be written otherwise, with the same meaning.
+            // The plan is equivalent, but its source text may differ.
             self.plan.store(Arc::new(plan));
             return Reload::Unchanged;
         }
@@ -99,7 +101,7 @@ impl Node {
                     }
                     0 if keys.is_empty() => "referenced files changed".to_owned(),
                     0 => format!("a restart will apply {}", keys.join(", ")),
-                    1..=MOST_TOLD => {
+                    1..=MAX_EVENT_RULES => {
                         let rules: Vec<_> = changes.rules.iter().map(ToString::to_string).collect();
                         rules.join(", ")
                     }
@@ -107,7 +109,7 @@ impl Node {
                 };
                 let text = format!("{} reloaded its configuration: {what}", self.name);
                 self.tell(EventKind::ConfigReloaded, text);
-                self.tell_expiring();
+                self.emit_expiry_events();
                 self.reload_status.applied(&digest, Some(changes));
                 tracing::info!(digest = &digest[..12.min(digest.len())], "reloaded");
                 Reload::Applied
@@ -116,21 +118,21 @@ impl Node {
         }
     }
 
-    /// Opens the access log anew, and has whoever runs the node read its configuration again. Returns
-    /// the number of the reload that will have read it as it is now.
+    /// Reopens the access log and requests a reload from the run loop. Returns the number of the
+    /// first reload that will see the file's current contents.
     ///
     /// # Errors
-    /// Nobody will read it, or not now.
+    /// The node is starting or draining, or has no file to reload.
     pub(super) fn request_reload(&self) -> Result<u64, String> {
-        // As on SIGHUP: whatever the file says, log rotation has moved the log.
+        // As on SIGHUP, reopen the log even if the reload fails, because it may have been rotated.
         self.reopen_access_log();
         if *self.draining.borrow() {
             return Err("this node is draining and no longer reloads its configuration".to_owned());
         }
-        if self.came_by_pipe.load(Relaxed) {
+        if self.config_from_pipe.load(Relaxed) {
             return Err(format!("{READ_ONCE}; the access log was reopened"));
         }
-        if !self.takes_reloads.load(Relaxed) {
+        if !self.accepts_reloads.load(Relaxed) {
             let why = "this node is still starting or has no configuration file; retry when it is \
                  ready";
             return Err(why.to_owned());
@@ -140,49 +142,54 @@ impl Node {
         Ok(number)
     }
 
-    /// Whether the configuration that was read last is the one that runs.
-    pub(super) fn config_is_good(&self) -> bool {
+    /// Whether the most recently read configuration was accepted.
+    pub(super) fn config_is_valid(&self) -> bool {
         self.reload_status.status().ok
     }
 
     /// Resolves when the configuration is to be read again (`tidegate reload`).
     pub async fn reload_requested(&self) {
-        self.takes_reloads.store(true, Relaxed);
+        self.accepts_reloads.store(true, Relaxed);
         self.reload_request.notified().await;
     }
 
-    /// Tells that the file was refused at start, `why`, and that the configuration that was kept at
-    /// `since` runs. `files` are those that the refused one names.
+    /// Reports that the file was rejected at startup with `why`, and that the configuration saved
+    /// at `since` is running. `files` are the files that the rejected configuration references.
     pub(super) fn fell_back(&self, since: &str, why: &str, files: FileFingerprints) {
         *self.refused_files.lock() = files;
-        log_each(&format!("configuration rejected at startup, running the last good configuration from \
-             {since}"), why);
-        self.tell_refused(why);
+        log_each(
+            &format!(
+                "configuration rejected at startup, running the last good configuration from \
+             {since}"
+            ),
+            why,
+        );
+        self.emit_rejected(why);
         self.reload_status.fell_back(since, why.to_owned());
     }
 
-    /// Tells it once, however often the same faults are read again.
-    fn tell_refused(&self, why: &str) {
+    /// Emits the event, unless the first error is the same as last time.
+    fn emit_rejected(&self, why: &str) {
         let first = why.lines().next().unwrap_or_default();
         let known = self.reload_status.status().error;
         if known.is_none_or(|known| known.lines().next().unwrap_or_default() != first) {
-            let why = first_fault(why, ALL_FAULTS);
+            let why = first_fault(why, LIST_ERRORS_HINT);
             let text = format!("{} rejected its configuration: {why}", self.name);
             self.tell(EventKind::ConfigRefused, text);
         }
     }
 
-    /// Whoever runs the node is asked to reload, and the configuration came from standard input. Keys and
-    /// certificates are files all the same.
+    /// Handles a reload signal when the configuration came from a pipe. Keys and certificates can
+    /// still be reloaded.
     pub(super) async fn reload_without_file(&self) {
         tracing::info!("{READ_ONCE}; reloading only keys and certificates");
-        // Faults are in the log and in `status`.
+        // Errors are logged and shown by `status`.
         let _ = self.reload_keys();
         self.reload_certificates().await;
     }
 
-    /// The files that a refused configuration names, as they were read: when one changes, the
-    /// configuration may be good. Empty when the last one was applied.
+    /// Fingerprints of the files referenced by a rejected configuration. A change in one of them
+    /// may make it valid. Empty after a successful reload.
     pub fn refused_files(&self) -> FileFingerprints {
         self.refused_files.lock().clone()
     }
@@ -190,7 +197,7 @@ impl Node {
     /// Reads the TLS files, htpasswd files and admin token of the running configuration again, and
     /// applies those that are valid. The configuration file itself is not read.
     pub async fn reload_certificates(&self) -> Reload {
-        let _one_at_a_time = self.reloading.lock().await;
+        let _guard = self.reloading.lock().await;
         self.renew_certificates().await
     }
 
@@ -206,7 +213,7 @@ impl Node {
                     tracing::info!("certificates and credentials reloaded");
                     let text = format!("{} reloaded its certificates and credentials", self.name);
                     self.tell(EventKind::CertificatesRenewed, text);
-                    self.warn_of_expiry();
+                    self.warn_about_expiry();
                 }
                 Err(error) => errors.push(error.to_string()),
             }
@@ -223,11 +230,10 @@ impl Node {
         result.unwrap_or(Reload::Refused)
     }
 
-    /// Reads the key file that was named at start again, and seals with its keys, or still with the
-    /// old ones.
+    /// Reloads the key file that was configured at startup.
     ///
     /// # Errors
-    /// Why the old keys stay, in words.
+    /// The file is unreadable or invalid. The previous keys stay in use.
     pub fn reload_keys(&self) -> Result<(), String> {
         let Some(keys) = self.boot_plan.cluster.as_ref().and_then(|plan| plan.keys.as_ref()) else {
             return Ok(());
@@ -237,8 +243,8 @@ impl Node {
             let describe = |error| format!("key file {}: {error}", keys.file.display());
             self.apply_keys(&Arc::new(ring)).map_err(describe)
         });
-        if let Err(fault) = &result {
-            tracing::error!("keeping the previous gossip keys: {fault}");
+        if let Err(error) = &result {
+            tracing::error!("keeping the previous gossip keys: {error}");
         }
         *self.keys_fault.lock() = result.clone().err();
         result
@@ -256,22 +262,22 @@ impl Node {
     fn refused(&self, why: &dyn std::fmt::Display) -> Reload {
         let why = why.to_string();
         log_each("reload rejected, keeping the previous configuration", &why);
-        self.tell_refused(&why);
+        self.emit_rejected(&why);
         self.reload_status.refused(why);
         Reload::Refused
     }
 }
 
-/// Logs each fault as a record of its own: both are one line.
-fn log_each(what: &str, faults: &str) {
-    faults.lines().for_each(|fault| tracing::error!("{what}: {fault}"));
+/// Logs each line of `errors` as a separate record.
+fn log_each(what: &str, errors: &str) {
+    errors.lines().for_each(|error| tracing::error!("{what}: {error}"));
 }
 
 fn log_changes(changes: &Changes) {
-    for change in changes.rules.iter().take(MOST_LOGGED) {
+    for change in changes.rules.iter().take(MAX_LOGGED_RULES) {
         tracing::info!("reload: {change}");
     }
-    let more = changes.rules.len().saturating_sub(MOST_LOGGED);
+    let more = changes.rules.len().saturating_sub(MAX_LOGGED_RULES);
     if more > 0 {
         tracing::info!("reload: {more} more rules added, changed or removed");
     }

@@ -10,17 +10,17 @@ use super::changes::Changes;
 use crate::admin::api_types::{ConfigStatus, ReloadResult};
 use crate::base::time;
 
-/// Reloads whose results are remembered: who has asked for one asks for its result soon.
-const MOST_RESULTS: usize = 8;
+/// Number of reload results kept. Clients fetch their result soon after the request.
+const MAX_RESULTS: usize = 8;
 
-/// The state of the configuration, and how many reloads were applied and refused.
+/// The configuration status, and counts of applied and rejected reloads.
 #[derive(Debug)]
 pub(super) struct ReloadStatus {
     status: ArcSwap<ConfigStatus>,
     loaded_ms: AtomicU64,
-    /// Reloads that have begun to read the file.
-    begun: AtomicU64,
-    /// The last one that somebody asked for and waits for.
+    /// Number of reloads that have started reading the file.
+    started: AtomicU64,
+    /// The number of the most recently requested reload.
     asked: AtomicU64,
     /// Whether the last change has not been reported to any `tidegate reload` yet.
     unreported: AtomicBool,
@@ -29,13 +29,13 @@ pub(super) struct ReloadStatus {
 }
 
 impl ReloadStatus {
-    /// The first configuration was good.
+    /// Starts with a valid configuration.
     pub(super) fn begin(digest: &str) -> Self {
         let ms = time::unix_ms();
         ReloadStatus {
-            status: ArcSwap::from_pointee(good(digest, ms)),
+            status: ArcSwap::from_pointee(valid_status(digest, ms)),
             loaded_ms: AtomicU64::new(ms),
-            begun: AtomicU64::new(0),
+            started: AtomicU64::new(0),
             asked: AtomicU64::new(0),
             unreported: AtomicBool::new(false),
             applied: AtomicU64::new(0),
@@ -43,19 +43,21 @@ impl ReloadStatus {
         }
     }
 
-    /// A reload is about to read the file; it ends as applied or refused.
+    /// Records the start of a reload, which must end in `applied` or `refused`.
     pub(super) fn reading(&self) {
-        self.begun.fetch_add(1, AcqRel);
+        self.started.fetch_add(1, AcqRel);
     }
 
-    /// The number of the next reload: when so many are over, one has read the file as it is now.
+    /// Returns the number of the next reload, which is the first that will see the file's current
+    /// contents.
     pub(super) fn ask(&self) -> u64 {
-        let next = self.begun.load(Acquire) + 1;
+        let next = self.started.load(Acquire) + 1;
         self.asked.fetch_max(next, AcqRel);
         next
     }
 
-    /// The file was refused at start, and the configuration that was kept at `since` runs.
+    /// Records that the file was rejected at startup, and that the configuration saved at `since`
+    /// is running.
     pub(super) fn fell_back(&self, since: &str, error: String) {
         self.reading();
         let mut status = ConfigStatus::clone(&self.status.load());
@@ -64,12 +66,13 @@ impl ReloadStatus {
         self.refused(error);
     }
 
-    /// A reload was applied, and did `changes`; `None`: the file means what it meant before.
+    /// Records a successful reload. `changes` is `None` if the file is equivalent to the running
+    /// configuration.
     pub(super) fn applied(&self, digest: &str, changes: Option<Changes>) {
         let ms = time::unix_ms();
-        let mut status = good(digest, ms);
+        let mut status = valid_status(digest, ms);
         // A request that arrives during a reload is served by the next one.
-        let requested = self.asked.load(Acquire) == self.begun.load(Acquire);
+        let requested = self.asked.load(Acquire) == self.started.load(Acquire);
         match changes {
             Some(changes) => {
                 self.loaded_ms.store(ms, Relaxed);
@@ -82,29 +85,29 @@ impl ReloadStatus {
                 status.changed_rules.clone_from(&before.changed_rules);
                 status.changed_keys.clone_from(&before.changed_keys);
                 status.unchanged = true;
-                // Whoever has saved the file and asks for a reload is told what it did, once.
+                // Report an automatically applied change once, to the next `tidegate reload`.
                 status.noticed = self.unreported.load(Relaxed);
             }
         }
         self.unreported.store(status.noticed && !requested, Relaxed);
-        self.over(status);
+        self.publish(status);
         self.applied.fetch_add(1, AcqRel);
     }
 
-    /// A reload was refused; the running configuration stays.
+    /// Records a rejected reload.
     pub(super) fn refused(&self, error: String) {
         let mut status = ConfigStatus::clone(&self.status.load());
         (status.ok, status.error) = (false, Some(error));
         status.read_at = time::rfc3339(time::unix_ms());
-        self.over(status);
+        self.publish(status);
         self.refused.fetch_add(1, AcqRel);
     }
 
-    /// Publishes the status after a reload, which is counted next.
-    fn over(&self, mut status: ConfigStatus) {
+    /// Publishes the status after a reload. The caller increments the counter afterward.
+    fn publish(&self, mut status: ConfigStatus) {
         let (applied, refused) = self.reloads();
         let mut results = self.status.load().results.clone();
-        results.drain(..(results.len() + 1).saturating_sub(MOST_RESULTS));
+        results.drain(..(results.len() + 1).saturating_sub(MAX_RESULTS));
         results.push(ReloadResult {
             reload: applied + refused + 1,
             error: status.error.clone(),
@@ -117,25 +120,25 @@ impl ReloadStatus {
         self.status.store(status.into());
     }
 
-    /// As `status` shows it.
+    /// The status for the admin API.
     pub(super) fn status(&self) -> ConfigStatus {
-        // Counted after its result was stored: whoever sees the count sees the result.
+        // Read the counters first: a reload is counted only after its result is stored.
         let (applied, refused) = self.reloads();
         ConfigStatus { reloads: applied + refused, ..ConfigStatus::clone(&self.status.load()) }
     }
 
-    /// Reloads: (applied, refused).
+    /// The numbers of applied and rejected reloads.
     pub(super) fn reloads(&self) -> (u64, u64) {
         (self.applied.load(Acquire), self.refused.load(Acquire))
     }
 
-    /// Since when the running configuration runs, in Unix seconds.
+    /// When the running configuration became active, in Unix seconds.
     pub(super) fn loaded_at(&self) -> f64 {
         self.loaded_ms.load(Relaxed) as f64 / 1000.0
     }
 }
 
-fn good(digest: &str, ms: u64) -> ConfigStatus {
+fn valid_status(digest: &str, ms: u64) -> ConfigStatus {
     let (digest, at) = (digest.to_owned(), time::rfc3339(ms));
     ConfigStatus { ok: true, digest, loaded_at: at.clone(), read_at: at, ..ConfigStatus::default() }
 }
@@ -145,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refused_reload_keeps_the_running_digest_and_shows_its_faults() {
+    fn rejected_reload_keeps_the_digest_and_reports_the_error() {
         let reload_status = ReloadStatus::begin("a");
         reload_status.refused("lb.yaml:3: no".into());
         let status = reload_status.status();
@@ -162,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_configuration_runs_since_it_came_however_often_it_is_read() {
+    fn unchanged_reload_keeps_the_load_time() {
         let reload_status = ReloadStatus::begin("a");
         let began = reload_status.status();
         let wait = || {
@@ -182,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn who_asks_during_a_reload_waits_for_the_one_after() {
+    fn request_during_a_reload_waits_for_the_next_one() {
         let reload_status = ReloadStatus::begin("a");
         reload_status.fell_back("2026-01-02T03:04:05Z", "lb.yaml:3: no".into());
         let status = reload_status.status();
@@ -198,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn each_of_several_who_ask_at_once_learns_what_came_of_its_own_reload() {
+    fn concurrent_requests_each_get_their_own_result() {
         let reload_status = ReloadStatus::begin("a");
         let keys = |key: &str| Some(Changes { rules: Vec::new(), keys: vec![key.into()] });
         let mut asked = Vec::new();
@@ -210,7 +213,7 @@ mod tests {
         asked.push(reload_status.ask());
         reload_status.reading();
         reload_status.refused("lb.yaml:3: no".into());
-        // All look when everything is over.
+        // All clients fetch their results after the last reload.
         let heard: Vec<_> = asked
             .iter()
             .map(|reload| reload_status.status().after(*reload))
@@ -223,11 +226,11 @@ mod tests {
         for _ in 0..20 {
             reload_status.applied("b", None);
         }
-        assert_eq!(reload_status.status().results.len(), MOST_RESULTS);
+        assert_eq!(reload_status.status().results.len(), MAX_RESULTS);
     }
 
     #[test]
-    fn a_change_that_the_node_saw_by_itself_is_news_to_the_next_who_asks_and_to_nobody_after() {
+    fn automatic_reload_is_reported_to_the_next_request_only() {
         let reload_status = ReloadStatus::begin("a");
         let reload = |changes| {
             reload_status.reading();

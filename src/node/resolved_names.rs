@@ -1,11 +1,11 @@
-//! The addresses that the names of backends have now: operators know a backend by either.
+//! The current addresses of backend hostnames. Operators can refer to a backend by either.
 
 use std::collections::HashSet;
 
 use super::instance::Node;
 use crate::base::{Endpoint, RuleName};
 
-/// Names of backends with their addresses, of all pools at work.
+/// The hostnames and resolved addresses in all active pools.
 pub(super) struct ResolvedNames(Vec<ResolvedName>);
 
 struct ResolvedName {
@@ -33,7 +33,7 @@ impl Node {
 }
 
 impl ResolvedNames {
-    /// Pools, names and addresses.
+    /// Builds the table from (pool, hostname, address) triples.
     #[cfg(test)]
     pub(super) fn of(all: &[(&str, &str, &str)]) -> Self {
         let resolved = |(pool, name, address): &(&str, &str, &str)| ResolvedName {
@@ -44,7 +44,7 @@ impl ResolvedNames {
         ResolvedNames(all.iter().map(resolved).collect())
     }
 
-    /// Whether `address` belongs to `name`, in whichever pool.
+    /// Whether `name` resolves to `address` in any pool.
     pub(super) fn has(&self, name: &Endpoint, address: &Endpoint) -> bool {
         self.0.iter().any(|one| one.name == *name && one.address == *address)
     }
@@ -65,13 +65,13 @@ impl ResolvedNames {
         of_name.map(|one| &one.address)
     }
 
-    /// As [`ResolvedNames::name_of`], where the name has no other address: then both mean the same.
+    /// Like [`ResolvedNames::name_of`], but only if the hostname has no other address.
     pub(super) fn same_as(&self, pool: &RuleName, address: &Endpoint) -> Option<&Endpoint> {
         let name = self.name_of(pool, address)?;
         (self.addresses(pool, name).count() == 1).then_some(name)
     }
 
-    /// The pools in which a name has `address`.
+    /// The pools in which a hostname resolves to `address`.
     pub(super) fn pools_with(&self, address: &Endpoint) -> HashSet<RuleName> {
         let having = self.0.iter().filter(|one| one.address == *address);
         having.map(|one| one.pool.clone()).collect()

@@ -1,22 +1,21 @@
-//! Where a node's round robin begins. If every node began with the first backend, that one would
-//! get the first connection of each after a roll-out, and whoever asks three nodes in turn would
-//! take the other backends for dead.
+//! Chooses where a node's round robin starts. If all nodes started at the first backend, it would
+//! get every node's first connection after a rollout, and testing each node once would suggest that
+//! the other backends are down.
 
 use crate::base::Host;
 use crate::cluster::ClusterPlan;
 
-/// The place in the order of backends at which this node begins: its own among the nodes that its
-/// configuration names, so that neighbours begin at different ones. `random` where it names no
-/// others.
-pub(super) fn first_turn(cluster: Option<&ClusterPlan>, random: u32) -> u32 {
+/// Returns this node's rank among its configured peers, so that nodes start at different backends.
+/// Returns `random` if no peers are configured.
+pub(super) fn round_robin_start(cluster: Option<&ClusterPlan>, random: u32) -> u32 {
     let Some(cluster) = cluster.filter(|cluster| !cluster.peers.is_empty()) else { return random };
     let address = cluster.advertise.unwrap_or(cluster.bind).ip();
-    // A node that listens everywhere is known by a name, if by anything.
-    let own = match address.is_unspecified() {
+    // Peers can list a node that binds a wildcard address only by name.
+    let local = match address.is_unspecified() {
         true => Host::Name(cluster.node_name.to_string().into()),
         false => Host::Ip(address),
     };
-    let before = cluster.peers.iter().filter(|peer| peer.host < own);
+    let before = cluster.peers.iter().filter(|peer| peer.host < local);
     before.count() as u32
 }
 
@@ -32,25 +31,25 @@ mod tests {
     }
 
     #[test]
-    fn nodes_that_name_each_other_begin_at_different_places() {
+    fn nodes_that_list_each_other_start_at_different_backends() {
         let hosts = ["10.0.0.9", "10.0.0.10", "10.0.0.11"];
-        let by_address = |own: &str| {
+        let by_address = |local: &str| {
             // Some files list the node itself, others do not.
             let others =
-                hosts.iter().filter(|host| **host != own).map(|host| format!("{host}:9090"));
+                hosts.iter().filter(|host| **host != local).map(|host| format!("{host}:9090"));
             let others: Vec<String> = others.collect();
             let others: Vec<&str> = others.iter().map(String::as_str).collect();
-            first_turn(Some(&node(&format!("{own}:9090"), "x", &others)), 77)
+            round_robin_start(Some(&node(&format!("{local}:9090"), "x", &others)), 77)
         };
         assert_eq!(hosts.map(by_address).into_iter().collect::<HashSet<_>>(), [0, 1, 2].into());
         let all = ["node1:9090", "node2:9090", "node3:9090"];
-        let by_name = |own: &str| first_turn(Some(&node("0.0.0.0:9090", own, &all)), 77);
+        let by_name = |local: &str| round_robin_start(Some(&node("0.0.0.0:9090", local, &all)), 77);
         assert_eq!(["node1", "node2", "node3"].map(by_name), [0, 1, 2]);
     }
 
     #[test]
-    fn a_node_that_names_no_others_begins_anywhere() {
-        assert_eq!(first_turn(None, 77), 77);
-        assert_eq!(first_turn(Some(&node("10.0.0.1:9090", "x", &[])), 77), 77);
+    fn node_without_peers_starts_at_random() {
+        assert_eq!(round_robin_start(None, 77), 77);
+        assert_eq!(round_robin_start(Some(&node("10.0.0.1:9090", "x", &[])), 77), 77);
     }
 }

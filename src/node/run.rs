@@ -1,4 +1,4 @@
-//! `tidegate run`: one node, with signals and the watched file, until it is told to stop.
+//! `tidegate run`: runs one node, handles signals and watches its files until shutdown.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -19,85 +19,86 @@ use crate::cluster::transport::keyring;
 use crate::config::{self, FileFingerprints, FileSetWatcher, FileWatcher, Plan, ReadFrom};
 use crate::net::{connections_for, raise_descriptor_limit};
 
-/// Runs the node of the file at `path`. With `last_good`, a directory, each configuration that was
-/// taken is kept there, and runs when the file is refused at start. Exit codes: 0 after a drain, 1
-/// when the file is bad or something could not be started.
+/// Runs a node with the configuration at `path`. Each accepted configuration is saved in the
+/// `last_good` directory, if given, and used if the file is rejected at startup. Exits 0 after a
+/// graceful shutdown, and 1 if startup fails.
 pub fn run(path: &Path, last_good: Option<&Path>) -> ExitCode {
-    // Before the load, so that log rotation meanwhile ends no node. Those that stop it come later: they
-    // end a load from a terminal.
-    let begun = control_runtime().and_then(|runtime| {
-        let signals = runtime.block_on(async { ReloadSignals::twice() })?;
+    // Handle reload signals before loading, so that log rotation cannot kill a starting node. Stop
+    // signals keep their default action until later, so that they can interrupt a load from a
+    // terminal.
+    let setup = control_runtime().and_then(|runtime| {
+        let signals = runtime.block_on(async { ReloadSignals::pair() })?;
         Ok((runtime, signals))
     });
-    let (runtime, signals) = match begun {
-        Ok(begun) => begun,
+    let (runtime, signals) = match setup {
+        Ok(setup) => setup,
         Err(error) => {
             return print_failure(&format_args!("cannot start the control runtime: {error}"));
         }
     };
-    // Before the load, so that a change in between is seen.
+    // Start watching before loading, so that no change is missed.
     let watch = (!config::is_pipe(path)).then(|| FileWatcher::new(path));
     let last_good = last_good.map(LastGood::new);
-    let (loaded, refusal) = match (config::load(path), &last_good) {
+    let (loaded, fallback) = match (config::load(path), &last_good) {
         (Ok(loaded), _) => (loaded, None),
-        (Err(faults), None) => return print_failure(&faults),
-        (Err(faults), Some(last_good)) => match last_good.load(path) {
+        (Err(errors), None) => return print_failure(&errors),
+        (Err(errors), Some(last_good)) => match last_good.load(path) {
             Ok((loaded, since)) => {
-                let (why, files) = (faults.to_string(), faults.fingerprints().clone());
-                (loaded, Some(Refusal { why, files, since }))
+                let (why, files) = (errors.to_string(), errors.fingerprints().clone());
+                (loaded, Some(Fallback { why, files, since }))
             }
-            Err(neither) => return print_failure(&format_args!("{faults}\ntidegate: {neither}")),
+            Err(neither) => return print_failure(&format_args!("{errors}\ntidegate: {neither}")),
         },
     };
     let log = logging::init(&loaded.plan.log);
     log_warnings(&loaded.warnings, path);
     log_descriptor_limit();
     let files = Files { path, watch, last_good };
-    runtime.block_on(serve(files, signals, loaded.plan, refusal, &log))
+    runtime.block_on(serve(files, signals, loaded.plan, fallback, &log))
 }
 
-/// The configuration's file, and where it is kept once it was taken.
+/// The configuration file and the last good directory.
 struct Files<'a> {
     path: &'a Path,
-    /// `None`: a pipe gave it, once.
+    /// `None` if the configuration came from a pipe.
     watch: Option<FileWatcher>,
     last_good: Option<LastGood>,
 }
 
 /// Why the last good configuration runs instead of the file.
-struct Refusal {
+struct Fallback {
     why: String,
-    /// The files that the refused configuration names.
+    /// The files that the rejected configuration references.
     files: FileFingerprints,
-    /// When the one that runs was kept.
+    /// When the last good configuration was saved.
     since: String,
 }
 
-/// Starts the node of `plan`; when that cannot be and there is another last good configuration, the
-/// node of that one.
+/// Starts a node with `plan`. If that fails, tries the last good configuration, provided that it
+/// differs.
 async fn start(
     plan: Plan,
-    refusal: Option<Refusal>,
+    fallback: Option<Fallback>,
     files: &Files<'_>,
 ) -> Result<Arc<Node>, String> {
     let failed = match Node::start(plan.clone()).await {
         Ok(node) => {
-            if let Some(Refusal { why, files, since }) = refusal {
+            if let Some(Fallback { why, files, since }) = fallback {
                 node.fell_back(&since, &why, files);
             }
             return Ok(node);
         }
         Err(error) => error.to_string(),
     };
-    let kept = files.last_good.as_ref().filter(|_| refusal.is_none());
-    let Some((kept, since)) = kept.and_then(|kept| kept.load(files.path).ok()) else {
+    let saved = files.last_good.as_ref().filter(|_| fallback.is_none());
+    let Some((saved, since)) = saved.and_then(|saved| saved.load(files.path).ok()) else {
         return Err(failed);
     };
-    if kept.plan == plan {
+    if saved.plan == plan {
         return Err(failed);
     }
-    // What cannot be had by either is the first one's fault.
-    let node = Node::start(kept.plan).await.map_err(|_| failed.clone())?;
+    // If both fail, report the original error.
+    let node = Node::start(saved.plan).await.map_err(|_| failed.clone())?;
     node.fell_back(&since, &failed, FileFingerprints::default());
     Ok(node)
 }
@@ -108,7 +109,7 @@ pub(super) fn log_warnings(warnings: &[config::Fault], path: &Path) {
     warnings.iter().for_each(|warning| tracing::warn!("{}", warning.in_file(&file)));
 }
 
-/// Descriptors are what a proxy runs out of first.
+/// Raises the file descriptor limit, which a proxy usually reaches first, and logs it.
 fn log_descriptor_limit() {
     match raise_descriptor_limit() {
         Ok(limit) => {
@@ -119,8 +120,8 @@ fn log_descriptor_limit() {
     }
 }
 
-/// The runtime for checks, names, admin and reload: apart from the workers, so that neither can
-/// hold up the other.
+/// Builds the runtime for health checks, DNS, the admin API and reloads. It is separate from the
+/// workers, so that neither can stall the other.
 pub(crate) fn control_runtime() -> std::io::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
@@ -129,7 +130,7 @@ pub(crate) fn control_runtime() -> std::io::Result<tokio::runtime::Runtime> {
         .build()
 }
 
-/// Prints on stderr why nothing starts.
+/// Prints a startup error to stderr and returns exit code 1.
 pub(crate) fn print_failure(why: &dyn std::fmt::Display) -> ExitCode {
     // Fails only when stderr is closed; the exit code still reports the failure.
     let _ = writeln!(std::io::stderr(), "tidegate: {why}");
@@ -141,13 +142,13 @@ enum Event {
     Reload(&'static str),
     Keys,
     Certificates,
-    /// The last good configuration could not be written, and may be now.
-    Keep,
+    /// It is time to retry saving the last good configuration.
+    Save,
     Stop(&'static str),
 }
 
-/// The signals by which a node reads its configuration and opens its access log anew: SIGHUP, and what
-/// scripts for others send. By SIGUSR1 nginx and Traefik open their logs, by SIGUSR2 HAProxy reloads.
+/// The signals that reload the configuration and reopen the access log. Besides SIGHUP, existing
+/// scripts send SIGUSR1 (log reopening in nginx and Traefik) and SIGUSR2 (reload in HAProxy).
 struct ReloadSignals {
     hangup: Signal,
     user1: Signal,
@@ -163,8 +164,8 @@ impl ReloadSignals {
         })
     }
 
-    /// For the configuration, and for the access log.
-    fn twice() -> std::io::Result<(Self, Self)> {
+    /// Returns two independent listeners: one for reloads and one for log rotation.
+    fn pair() -> std::io::Result<(Self, Self)> {
         Ok((ReloadSignals::new()?, ReloadSignals::new()?))
     }
 
@@ -177,11 +178,11 @@ impl ReloadSignals {
     }
 }
 
-/// The signals that end a node.
+/// The signals that shut a node down.
 pub(crate) struct StopSignals {
     terminate: Signal,
     interrupt: Signal,
-    /// By which others are told to drain.
+    /// nginx uses SIGQUIT for graceful shutdown.
     quit: Signal,
 }
 
@@ -203,14 +204,14 @@ impl StopSignals {
     }
 }
 
-/// A watcher that also reports a change between the read of the keys and now.
+/// Watches the key file, including any change since the keys were loaded.
 fn watch_keys(keys: &Keys) -> FileWatcher {
     let watch = FileWatcher::new(&keys.file);
     let same = keyring::file::read(&keys.file).is_ok_and(|ring| ring == *keys.ring);
     if same { watch } else { FileWatcher::unseen(&keys.file) }
 }
 
-/// Watches the file of the admin token, which a reload may change for another.
+/// Watches the admin token file, whose path can change on reload.
 #[derive(Default)]
 struct TokenWatch {
     file: Option<PathBuf>,
@@ -241,14 +242,15 @@ async fn reached(due: Option<Instant>) {
     }
 }
 
-/// Keeps what runs as the last good configuration, if that is wanted.
-fn keep(last_good: Option<&LastGood>, node: &Node, retry: &mut Retry) {
+/// Saves the running configuration as the last good one, if `--last-good` is set.
+fn save(last_good: Option<&LastGood>, node: &Node, retry: &mut Retry) {
     let Some(last_good) = last_good else { return };
-    // While the file is refused, what runs is what was kept; unless that has failed.
-    if !node.config_is_good() && retry.due().is_none() {
+    // While the file is rejected, the running configuration is already saved, unless that write
+    // failed.
+    if !node.config_is_valid() && retry.due().is_none() {
         return;
     }
-    let result = last_good.keep(&node.plan());
+    let result = last_good.save(&node.plan());
     retry.ended(time::now(), result.is_ok());
     if !node.last_good_writes.record(&result) {
         return;
@@ -263,8 +265,8 @@ fn keep(last_good: Option<&LastGood>, node: &Node, retry: &mut Retry) {
     }
 }
 
-/// Opens the access log anew at every signal to reload, whatever else the node does: log rotation must
-/// not wait for a reload or a drain.
+/// Reopens the access log on every reload signal. This is a separate task, because log rotation
+/// must not wait for a reload or a drain.
 async fn reopen_at(mut signals: ReloadSignals, node: Weak<Node>) {
     loop {
         signals.received().await;
@@ -277,15 +279,17 @@ async fn serve(
     mut config: Files<'_>,
     (mut reload, rotation): (ReloadSignals, ReloadSignals),
     plan: Plan,
-    refusal: Option<Refusal>,
+    fallback: Option<Fallback>,
     log: &Log,
 ) -> ExitCode {
     let mut stop = match StopSignals::new() {
         Ok(stop) => stop,
-        Err(error) => return print_failure(&format_args!("cannot install signal handlers: {error}")),
+        Err(error) => {
+            return print_failure(&format_args!("cannot install signal handlers: {error}"));
+        }
     };
     let node = tokio::select! {
-        started = start(plan, refusal, &config) => match started {
+        started = start(plan, fallback, &config) => match started {
             Ok(node) => node,
             Err(error) => return print_failure(&error),
         },
@@ -301,9 +305,9 @@ async fn serve(
     let mut token = TokenWatch::default();
     token.follow(&running);
     let mut retry = Retry::default();
-    keep(config.last_good.as_ref(), &node, &mut retry);
+    save(config.last_good.as_ref(), &node, &mut retry);
     if config.watch.is_none() {
-        node.came_by_pipe.store(true, Relaxed);
+        node.config_from_pipe.store(true, Relaxed);
     }
     let _rotation = spawn_supervised("log rotation", reopen_at(rotation, Arc::downgrade(&node)));
     let _watch = spawn_supervised("watchdog", service_manager::watch(Arc::downgrade(&node)));
@@ -324,7 +328,7 @@ async fn serve(
             },
             name = stop.received() => Event::Stop(name),
             () = node.leave_requested() => Event::Stop("`tidegate leave`"),
-            () = reached(retry.due()) => Event::Keep,
+            () = reached(retry.due()) => Event::Save,
         };
         match event {
             Event::Reload(_) if config.watch.is_none() => tokio::select! {
@@ -337,7 +341,7 @@ async fn serve(
                 keys.iter_mut().for_each(FileWatcher::mark_unchanged);
                 token.watch.iter_mut().for_each(FileWatcher::mark_unchanged);
                 service_manager::reloading();
-                // A reload waits for first checks; a signal to stop must not wait for the reload.
+                // A reload waits for health checks, and must not delay a stop signal.
                 tokio::select! {
                     _ = node.reload(config.path) => log.change_level(&node.plan().log),
                     name = stop.received() => break tracing::info!(why = name, "stop"),
@@ -351,12 +355,12 @@ async fn serve(
                 _ = node.reload_certificates() => {}
                 name = stop.received() => break tracing::info!(why = name, "stop"),
             },
-            // A fault is in the log and in `status`.
+            // Errors are logged and shown by `status`.
             Event::Keys => drop(node.reload_keys()),
-            Event::Keep => {}
+            Event::Save => {}
             Event::Stop(why) => break tracing::info!(why, "stop"),
         }
-        keep(config.last_good.as_ref(), &node, &mut retry);
+        save(config.last_good.as_ref(), &node, &mut retry);
     }
     tokio::select! {
         biased;

@@ -99,7 +99,7 @@ impl Drop for FlushOnDrop {
 
 /// The one-line summary that `systemctl status` shows.
 fn status_line(node: &Node) -> String {
-    let fault = node.reload_status.status().error;
+    let error = node.reload_status.status().error;
     let mut line = match node.ready() {
         Ok(()) => "ready".to_owned(),
         Err(_) if *node.draining.borrow() => "draining".to_owned(),
@@ -110,11 +110,11 @@ fn status_line(node: &Node) -> String {
     if let Some(cluster) = &node.cluster {
         let _ = write!(line, ", {} alive", count(cluster.metrics().alive, "node"));
     }
-    if let Some(fault) = fault {
+    if let Some(error) = error {
         let _ = write!(
             line,
             "; the configuration was rejected: {}",
-            one_line(&first_fault(&fault, "see `tidegate status`"))
+            one_line(&first_fault(&error, "see `tidegate status`"))
         );
     }
     line

@@ -1,4 +1,4 @@
-//! Pools that share their clients, as the groups of a route do.
+//! Groups the pools that serve the same clients, such as the backend groups of a route.
 
 use std::iter::once;
 use std::sync::Arc;
@@ -8,16 +8,16 @@ use crate::http::groups::is_served;
 use crate::proxy::Rule;
 use crate::upstream::{BackendState, BackendStatus, Pool};
 
-/// The groups of a route, or a pool by itself.
+/// The pools of one route, or a single pool.
 pub(super) struct SharedClients<'a> {
     /// `web`, or `web/api`.
     pub(super) name: &'a RuleName,
-    /// With their shares.
+    /// The pools with their weights.
     pub(super) pools: Vec<(u32, &'a Arc<Pool>)>,
 }
 
 impl<'a> SharedClients<'a> {
-    /// Those of `rule`, its routes, and of who judges its requests.
+    /// The pool groups of `rule`, of its routes and of its auth services.
     pub(super) fn of(rule: &'a Rule) -> impl Iterator<Item = SharedClients<'a>> {
         let alone =
             |pool: &'a Arc<Pool>| SharedClients { name: &pool.plan().rule, pools: vec![(1, pool)] };
@@ -32,7 +32,7 @@ impl<'a> SharedClients<'a> {
         once(alone(&rule.pool)).chain(of_routes).chain(rule.authorities().map(alone))
     }
 
-    /// Whether they find a backend among those that `counts` lets count.
+    /// Whether clients can reach a usable backend for which `counts` returns true.
     pub(super) fn are_served(&self, counts: impl Fn(&Pool, &BackendStatus) -> bool) -> bool {
         let usable = |pool: &Pool| {
             let mut backends = pool.snapshot().backends;

@@ -1,4 +1,4 @@
-//! Secrets of session tickets where there is no cluster to share them with.
+//! Rotates the TLS session ticket keys of a standalone node.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -7,10 +7,10 @@ use crate::base::time;
 use crate::cluster::tickets::{LocalRotation, system_random};
 use crate::net::tls::TicketKeys;
 
-/// Between two checks: the end and the middle of an epoch are met with this precision.
+/// Interval between rotation checks, which limits the precision of epoch changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Publishes the first secrets at once; the future that it returns rotates them while it is polled.
+/// Publishes the first keys immediately, and returns a future that rotates them.
 pub(super) fn rotate_tickets(keys: &Arc<TicketKeys>) -> impl Future<Output = ()> + use<> {
     let mut local = LocalRotation::new(time::unix_ms(), &keys.current(), system_random());
     keys.publish(local.advance(time::unix_ms()));

@@ -1,5 +1,5 @@
-//! Which file imports from which, through re-exports, and where that goes round in a circle. A module
-//! and what lies in its own folder may know each other.
+//! Finds import cycles between files, following re-exports. A module and its descendants may import
+//! each other.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -7,24 +7,24 @@ use super::Source;
 
 type Path = Vec<String>;
 
-/// Files by module, and what each of them names.
+/// All source files, by module path.
 struct Files {
     modules: BTreeMap<Path, Names>,
 }
 
-/// What a file names of this crate.
+/// The paths within this crate that a file refers to.
 #[derive(Default)]
 pub(crate) struct Names {
     /// Modules that are declared here.
     children: BTreeSet<String>,
-    /// What stands in `use`, by the name that it has in this file.
+    /// The `use` declarations, by local name.
     imported: HashMap<String, Path>,
-    /// All paths, from the crate on, with their lines.
+    /// All absolute paths, with their line numbers.
     pub(crate) paths: Vec<(usize, Path)>,
 }
 
-/// Every circle, as the modules on it.
-pub(crate) fn circles(sources: &[Source]) -> Vec<Vec<String>> {
+/// Returns the modules on each import cycle.
+pub(crate) fn cycles(sources: &[Source]) -> Vec<Vec<String>> {
     let files = Files::read(sources);
     let edges: BTreeMap<&Path, BTreeSet<&Path>> =
         files.modules.keys().map(|module| (module, files.imports(module))).collect();
@@ -34,23 +34,23 @@ pub(crate) fn circles(sources: &[Source]) -> Vec<Vec<String>> {
         if done.contains(module) {
             continue;
         }
-        // Those that it reaches and that reach it.
-        let ahead = reached(module, &edges);
-        let circle: Vec<&Path> = edges
+        // The strongly connected component of `module`.
+        let ahead = reachable(module, &edges);
+        let cycle: Vec<&Path> = edges
             .keys()
             .copied()
-            .filter(|other| ahead.contains(other) && reached(other, &edges).contains(module))
+            .filter(|other| ahead.contains(other) && reachable(other, &edges).contains(module))
             .collect();
-        if !circle.is_empty() {
-            found.push(circle.iter().map(|module| module.join("::")).collect());
+        if !cycle.is_empty() {
+            found.push(cycle.iter().map(|module| module.join("::")).collect());
         }
-        done.extend(circle);
+        done.extend(cycle);
     }
     found
 }
 
-/// All that lies ahead of `start`; itself only when it is on a circle.
-fn reached<'a>(
+/// All modules reachable from `start`. It includes `start` only if that is on a cycle.
+fn reachable<'a>(
     start: &'a Path,
     edges: &BTreeMap<&'a Path, BTreeSet<&'a Path>>,
 ) -> BTreeSet<&'a Path> {
@@ -68,28 +68,30 @@ impl Files {
         Files { modules: modules.map(|source| (source.module(), Names::read(source))).collect() }
     }
 
-    /// The files that `module` needs, other than its parents and its own folder.
+    /// The files that `module` imports, excluding its ancestors and descendants.
     fn imports(&self, module: &Path) -> BTreeSet<&Path> {
         let names = &self.modules[module];
         names
             .paths
             .iter()
-            .filter_map(|(_, path)| self.home(path))
-            .filter(|home| !home.starts_with(module) && !module.starts_with(home))
+            .filter_map(|(_, path)| self.defining_file(path))
+            .filter(|defining_file| {
+                !defining_file.starts_with(module) && !module.starts_with(defining_file)
+            })
             .collect()
     }
 
     /// The file that `path` is defined in.
-    fn home(&self, path: &[String]) -> Option<&Path> {
+    fn defining_file(&self, path: &[String]) -> Option<&Path> {
         let mut path = path.to_vec();
-        // Re-exports are followed; none is this deep.
+        // Follow re-exports, up to a depth that no real chain reaches.
         for _ in 0..10 {
             let length = (1..=path.len()).rev().find(|n| self.modules.contains_key(&path[..*n]))?;
-            let (home, names) = self.modules.get_key_value(&path[..length])?;
+            let (defining_file, names) = self.modules.get_key_value(&path[..length])?;
             let next = path.get(length).and_then(|name| names.imported.get(name));
             match next {
                 Some(next) => path = next.iter().chain(&path[length + 1..]).cloned().collect(),
-                None => return Some(home),
+                None => return Some(defining_file),
             }
         }
         None
@@ -102,7 +104,7 @@ impl Names {
         let mut code = String::new();
         let mut line = 1;
         for (number, text) in source.code() {
-            // What is left out leaves its lines.
+            // Preserve line numbers across omitted lines.
             code.extend(std::iter::repeat_n('\n', number - line));
             code.push_str(text);
             line = number;
@@ -121,7 +123,7 @@ impl Names {
             line += before.matches('\n').count();
             if let Some(tree) = tree.strip_prefix("use ") {
                 leaves(tree.trim_end_matches(';'), &[], &mut |path, name| {
-                    if let Some(path) = names.whole(path, &module) {
+                    if let Some(path) = names.absolute(path, &module) {
                         names.paths.push((line, path.clone()));
                         names.imported.insert(name, path);
                     }
@@ -132,15 +134,15 @@ impl Names {
         for (line, path) in mentioned {
             let path = match names.imported.get(&path[0]) {
                 Some(imported) => Some(imported.iter().chain(&path[1..]).cloned().collect()),
-                None => names.whole(path, &module),
+                None => names.absolute(path, &module),
             };
             names.paths.extend(path.map(|path| (line, path)));
         }
         names
     }
 
-    /// From the crate on; `None`: of another crate.
-    fn whole(&self, path: Path, module: &[String]) -> Option<Path> {
+    /// Makes `path` absolute. Returns `None` if it refers to another crate.
+    fn absolute(&self, path: Path, module: &[String]) -> Option<Path> {
         let ups = path.iter().take_while(|part| *part == "super").count();
         let (start, rest) = match path[0].as_str() {
             "crate" => (&[][..], &path[1..]),
@@ -153,13 +155,13 @@ impl Names {
     }
 }
 
-/// Whether a `use` after `before` begins a statement, and is no word of another.
+/// Whether a keyword that follows `before` starts a statement.
 fn starts_statement(before: &str) -> bool {
     let line = before.rsplit('\n').next().unwrap_or("").trim();
     line.is_empty() || line.starts_with("pub")
 }
 
-/// Calls `leaf` with each path of a `use` tree and the name that it brings.
+/// Calls `leaf` with each path in a `use` tree and its local name.
 fn leaves(tree: &str, before: &[String], leaf: &mut impl FnMut(Path, String)) {
     let tree = tree.trim();
     if let Some((head, inner)) = tree.split_once('{') {
@@ -184,14 +186,14 @@ fn leaves(tree: &str, before: &[String], leaf: &mut impl FnMut(Path, String)) {
     }
     let (path, alias) =
         tree.split_once(" as ").map_or((tree, None), |(path, name)| (path, Some(name)));
-    let mut whole = before.to_vec();
-    whole.extend(parts(path));
-    if whole.len() > 1 {
-        whole.pop_if(|last| last == "self" || last == "*");
+    let mut absolute = before.to_vec();
+    absolute.extend(parts(path));
+    if absolute.len() > 1 {
+        absolute.pop_if(|last| last == "self" || last == "*");
     }
     let name =
-        alias.map_or_else(|| whole.last().cloned().unwrap_or_default(), |a| a.trim().to_owned());
-    leaf(whole, name);
+        alias.map_or_else(|| absolute.last().cloned().unwrap_or_default(), |a| a.trim().to_owned());
+    leaf(absolute, name);
 }
 
 fn parts(path: &str) -> impl Iterator<Item = String> {

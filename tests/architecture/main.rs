@@ -1,6 +1,6 @@
-//! Checks the layers of `docs/architecture.md`: a module imports only from layers below its own, no
-//! files import each other in a circle, the clock is read in one file, and `unsafe` stays in one
-//! module. And the reasons that the code gives: the manual explains each.
+//! Enforces `docs/architecture.md`: modules import only from lower layers, files have no import
+//! cycles, one file reads the clock, one registry binds listening sockets, and `unsafe` stays in
+//! one module.
 
 mod cycles;
 mod reasons;
@@ -33,37 +33,37 @@ const LAYERS: &[(&str, u8)] = &[
 /// Modules of different layers that still must not import each other.
 const SEPARATE: &[(&str, &str)] = &[("proxy", "cluster")];
 
-/// Modules of pure decisions: no sockets, no runtime.
+/// Modules that contain only decision logic, without sockets or a runtime.
 const PURE: &[&str] = &["auth", "balance", "health", "http", "traffic", "crdt"];
 
 #[test]
-fn imports_only_point_down() {
+fn modules_import_only_from_lower_layers() {
     let layers: BTreeMap<&str, u8> = LAYERS.iter().copied().collect();
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     for source in sources() {
         let Some(&own) = layers.get(source.top.as_str()) else { continue };
         for (line, other) in source.modules_named() {
             let Some(&layer) = layers.get(other.as_str()) else { continue };
             let separate = SEPARATE.contains(&(source.top.as_str(), other.as_str()));
             if other != source.top && (layer >= own || separate) {
-                wrong.push(format!(
+                violations.push(format!(
                     "{}:{line}: {} must not import {other}",
                     source.path, source.top
                 ));
             }
         }
     }
-    assert!(wrong.is_empty(), "imports that do not point down:\n{}", wrong.join("\n"));
+    assert!(violations.is_empty(), "imports that do not point down:\n{}", violations.join("\n"));
 }
 
 #[test]
-fn no_files_import_each_other_in_a_circle() {
-    let circles = cycles::circles(&sources());
-    let lines: Vec<String> = circles.iter().map(|circle| circle.join(", ")).collect();
+fn files_have_no_import_cycles() {
+    let cycles = cycles::cycles(&sources());
+    let lines: Vec<String> = cycles.iter().map(|cycle| cycle.join(", ")).collect();
     assert!(lines.is_empty(), "each in a circle:\n{}", lines.join("\n"));
 }
 
-/// What `log.level` of a configuration may name: modules as they were when it was written.
+/// Released log targets, which existing `log.level` settings may select.
 const LOG_TARGETS: &[&str] = &[
     "admin::server",
     "base::tasks",
@@ -97,7 +97,7 @@ const LOG_TARGETS: &[&str] = &[
 ];
 
 #[test]
-fn log_targets_outlive_a_move() {
+fn released_log_targets_still_exist() {
     let sources = sources();
     let gone: Vec<&&str> = LOG_TARGETS
         .iter()
@@ -114,10 +114,10 @@ fn log_targets_outlive_a_move() {
     assert!(gone.is_empty(), "no events have these targets any more: {gone:?}");
 }
 
-/// `cargo install --git` reads every manifest of a repository, but for those in hidden folders, and
-/// refuses to choose between two packages with programs.
+/// `cargo install --git` reads every manifest outside hidden directories, and fails if several
+/// packages have binaries.
 #[test]
-fn who_installs_from_git_finds_one_package() {
+fn cargo_install_from_git_finds_one_package() {
     let mut found = Vec::new();
     let mut folders = vec![PathBuf::from(env!("CARGO_MANIFEST_DIR"))];
     while let Some(folder) = folders.pop() {
@@ -142,7 +142,10 @@ fn every_module_has_a_layer() {
         let entry = entry.unwrap();
         let name = entry.file_name().into_string().unwrap();
         let is_crate_root = ["lib.rs", "main.rs"].contains(&name.as_str());
-        assert!(is_crate_root || known.contains(&name.trim_end_matches(".rs")), "src/{name} has no layer");
+        assert!(
+            is_crate_root || known.contains(&name.trim_end_matches(".rs")),
+            "src/{name} has no layer"
+        );
     }
 }
 
@@ -176,17 +179,17 @@ fn unsafe_stays_in_one_module() {
     forbid(|source| source.top != "net", &["unsafe {", "unsafe fn", "unsafe impl"]);
 }
 
-/// Fails with every line outside tests that holds one of `words` in a file that `judged` names.
-fn forbid(judged: impl Fn(&Source) -> bool, words: &[&str]) {
-    let mut wrong = Vec::new();
-    for source in sources().iter().filter(|source| judged(source)) {
+/// Fails if non-test code in a file selected by `applies_to` contains one of `words`.
+fn forbid(applies_to: impl Fn(&Source) -> bool, words: &[&str]) {
+    let mut violations = Vec::new();
+    for source in sources().iter().filter(|source| applies_to(source)) {
         for (number, line) in source.code() {
             for word in words.iter().filter(|word| line.contains(*word)) {
-                wrong.push(format!("{}:{number}: `{word}`", source.path));
+                violations.push(format!("{}:{number}: `{word}`", source.path));
             }
         }
     }
-    assert!(wrong.is_empty(), "not here:\n{}", wrong.join("\n"));
+    assert!(violations.is_empty(), "not here:\n{}", violations.join("\n"));
 }
 
 struct Source {
@@ -197,7 +200,7 @@ struct Source {
 }
 
 impl Source {
-    /// Numbered lines of code: no comments, nothing behind `#[cfg(test)]` at the end of a file.
+    /// Numbered lines of code, excluding comments and everything after `#[cfg(test)]`.
     fn code(&self) -> impl Iterator<Item = (usize, &str)> {
         self.text
             .lines()
@@ -207,7 +210,7 @@ impl Source {
             .filter(|(_, line)| !line.trim_start().starts_with("//"))
     }
 
-    /// Top-level modules that the code names, each with its line.
+    /// The top-level modules that the code refers to, with line numbers.
     fn modules_named(&self) -> Vec<(usize, String)> {
         let paths = Names::read(self).paths.into_iter();
         let mut named: Vec<_> = paths.map(|(line, mut path)| (line, path.swap_remove(0))).collect();
@@ -215,7 +218,7 @@ impl Source {
         named
     }
 
-    /// Its module, from the crate on.
+    /// The file's module path.
     fn module(&self) -> Vec<String> {
         let path = self.path.trim_start_matches("src/").trim_end_matches(".rs");
         let mut module: Vec<String> = path.split('/').map(str::to_owned).collect();
@@ -236,9 +239,9 @@ fn sources() -> Vec<Source> {
             let path = entry.unwrap().path();
             if path.is_dir() {
                 open.push(path);
-            } else if path.extension().is_some_and(|ending| ending == "rs") {
+            } else if path.extension().is_some_and(|extension| extension == "rs") {
                 let inside = path.strip_prefix(src()).unwrap();
-                // Files of tests may use whatever they need.
+                // Test files are exempt.
                 if inside.file_name().is_some_and(|name| name == "tests.rs")
                     || inside.components().any(|part| part.as_os_str() == "tests")
                 {
@@ -258,7 +261,7 @@ fn sources() -> Vec<Source> {
 }
 
 #[test]
-fn a_list_of_modules_is_read_whole() {
+fn nested_use_trees_are_parsed() {
     let source = Source {
         path: "src/net/x.rs".into(),
         top: "net".into(),

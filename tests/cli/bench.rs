@@ -1,4 +1,4 @@
-//! `tidegate bench` as it is typed, against servers whose answers are known.
+//! Runs `tidegate bench` against servers with known behavior.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -28,19 +28,19 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// The report of a run that went well.
+/// Runs a benchmark that must succeed, and returns its JSON report.
 fn report(words: &str) -> Value {
     let output = bench(&format!("{words} --format json"));
     assert!(output.status.success(), "{words}: {}", text(&output.stderr));
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
-/// A process that says where it listens, and is killed with its test.
+/// A server process that prints its address and is killed on drop.
 struct Server {
     child: Child,
     address: String,
-    /// Standard output, where it is not read for the address.
-    said: Option<std::process::ChildStdout>,
+    /// Standard output, unless it was consumed to read the address.
+    printed: Option<std::process::ChildStdout>,
 }
 
 impl Server {
@@ -51,15 +51,15 @@ impl Server {
             .stderr(Stdio::piped())
             .spawn()
             .unwrap();
-        let (mut line, mut said) = (String::new(), child.stdout.take());
-        // `bench` says it beside its result.
+        let (mut line, mut printed) = (String::new(), child.stdout.take());
+        // `bench` prints its address to stderr.
         match words.starts_with("bench") {
             true => BufReader::new(child.stderr.take().unwrap()).read_line(&mut line).unwrap(),
-            false => BufReader::new(said.take().unwrap()).read_line(&mut line).unwrap(),
+            false => BufReader::new(printed.take().unwrap()).read_line(&mut line).unwrap(),
         };
         let address = line.split("listening on ").nth(1).unwrap_or_else(|| panic!("{line}"));
         let address = address.split_whitespace().next().unwrap().to_owned();
-        Server { child, address, said }
+        Server { child, address, printed }
     }
 
     fn backend(words: &str) -> Server {
@@ -67,12 +67,12 @@ impl Server {
         Server::start(&words, Path::new("."))
     }
 
-    /// Its report, when it has ended by itself.
+    /// Waits for the server to exit and returns its report.
     fn report(mut self) -> Value {
-        let mut said = String::new();
-        self.said.take().unwrap().read_to_string(&mut said).unwrap();
+        let mut printed = String::new();
+        self.printed.take().unwrap().read_to_string(&mut printed).unwrap();
         assert!(self.child.wait().unwrap().success());
-        serde_json::from_str(&said).unwrap()
+        serde_json::from_str(&printed).unwrap()
     }
 }
 
@@ -83,8 +83,8 @@ impl Drop for Server {
     }
 }
 
-/// Answers requests of HTTP in the order in which they come, after `before` was called with the number
-/// of each.
+/// Starts an HTTP server that handles requests one at a time, and calls `before` with each
+/// request's number.
 fn http_server(before: impl Fn(usize) + Send + Sync + 'static) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
@@ -106,8 +106,8 @@ fn serve(stream: TcpStream, count: &Mutex<usize>, before: &dyn Fn(usize)) {
             let mut count = count.lock().unwrap();
             *count += 1;
             before(*count);
-            let answer = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
-            if (&stream).write_all(answer).is_err() {
+            let response = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
+            if (&stream).write_all(response).is_err() {
                 return;
             }
         }
@@ -116,7 +116,7 @@ fn serve(stream: TcpStream, count: &Mutex<usize>, before: &dyn Fn(usize)) {
 }
 
 #[test]
-fn a_stall_makes_every_request_late_that_was_planned_in_it() {
+fn stall_delays_every_request_scheduled_during_it() {
     const STALL: Duration = Duration::from_millis(600);
     let address = http_server(|number| {
         if number == 100 {
@@ -124,24 +124,24 @@ fn a_stall_makes_every_request_late_that_was_planned_in_it() {
         }
     });
     let report = report(&format!("http http://{address}/ --rate 200 --duration 2s -c 4 -t 2"));
-    // All that were planned were sent, and answered once.
+    // Every scheduled request got exactly one response.
     assert_eq!(report["completed"], 400);
     assert_eq!(report["statuses"], serde_json::json!({ "200": 400 }));
     assert_eq!((&report["unanswered"], &report["errors"]), (&0.into(), &serde_json::json!({})));
-    // 120 of them fell into the stall. Timed from when they were sent, 4 would have seen it.
+    // 120 requests were scheduled during the stall. Measured from sending, only 4 would be slow.
     let ms = |name: &str| report["latency_ms"][name].as_f64().unwrap();
     assert!(ms("max") >= 590.0 && ms("p90") >= 350.0, "{report}");
 }
 
 #[test]
-fn answers_are_counted_by_status_and_refusals_alone_are_a_failure() {
+fn responses_are_counted_by_status_and_only_errors_exits_1() {
     let backend = Server::backend("--http");
     let url = format!("http://{}", backend.address);
     let good = report(&format!("http {url}/bytes/100000 --duration 200ms -c 3"));
     let completed = good["completed"].as_u64().unwrap();
     assert!(completed > 0 && good["statuses"]["200"] == completed, "{good}");
-    let per_answer = good["received_bytes"].as_u64().unwrap() / completed;
-    assert!((100_000..101_000).contains(&per_answer), "{good}");
+    let per_response = good["received_bytes"].as_u64().unwrap() / completed;
+    assert!((100_000..101_000).contains(&per_response), "{good}");
 
     let output = bench(&format!("http {url}/status/503 --duration 200ms --no-keepalive"));
     assert_eq!(output.status.code(), Some(1));
@@ -150,12 +150,15 @@ fn answers_are_counted_by_status_and_refusals_alone_are_a_failure() {
     assert!(text(&output.stderr).contains("no response had a status below 400"));
 
     let plain = bench(&format!("http https://{}/ --duration 200ms", backend.address));
-    let said = text(&plain.stderr);
-    assert!(said.contains("the peer speaks no TLS; for a plaintext server, use `http://`"), "{said}");
+    let printed = text(&plain.stderr);
+    assert!(
+        printed.contains("the peer speaks no TLS; for a plaintext server, use `http://`"),
+        "{printed}"
+    );
 }
 
 #[test]
-fn an_echo_is_asked_over_tls_by_who_trusts_it() {
+fn echo_over_tls_verifies_the_server() {
     let dir = tempfile::tempdir().unwrap();
     let made = command("certs --dir . --wrong-ca").current_dir(dir.path()).output().unwrap();
     assert!(made.status.success(), "{}", text(&made.stderr));
@@ -170,14 +173,14 @@ fn an_echo_is_asked_over_tls_by_who_trusts_it() {
     let stranger =
         bench(&format!("ping {words} --tls --ca {}", dir.path().join("wrong/ca.crt").display()));
     assert_eq!(stranger.status.code(), Some(1));
-    let said = text(&stranger.stderr);
-    assert!(said.contains("not trusted") && said.contains("`--insecure`"), "{said}");
+    let printed = text(&stranger.stderr);
+    assert!(printed.contains("not trusted") && printed.contains("`--insecure`"), "{printed}");
     let anybody = bench(&format!("ping {words} --tls --insecure"));
     assert!(anybody.status.success(), "{}", text(&anybody.stderr));
 }
 
 #[test]
-fn bulk_goes_both_ways_and_both_ends_count_it() {
+fn bulk_transfers_are_counted_at_both_ends() {
     let here = Path::new(".");
     let sink = Server::start("bench sink --listen 127.0.0.1:0 --once --format json", here);
     let sent = report(&format!("source {} --duration 300ms -c 2", sink.address));
@@ -193,14 +196,14 @@ fn bulk_goes_both_ways_and_both_ends_count_it() {
 }
 
 #[test]
-fn connections_are_opened_as_planned() {
+fn connect_follows_the_target_rate() {
     let backend = Server::backend("--echo");
     let report = report(&format!("connect {} --rate 100 --duration 1s --reset", backend.address));
     assert_eq!((&report["completed"], &report["latency_ms"]["max"].is_f64()), (&100.into(), &true));
 }
 
 #[test]
-fn http2_is_spoken_through_a_node() {
+fn http2_works_through_a_node() {
     let backend = Server::backend("--http");
     let dir = tempfile::tempdir().unwrap();
     let port = super::ports::free_port(std::net::Ipv4Addr::LOCALHOST.into());
@@ -212,23 +215,23 @@ fn http2_is_spoken_through_a_node() {
     );
     std::fs::write(&file, text).unwrap();
     let node = command("run").arg(&file).spawn().unwrap();
-    let _node = Server { child: node, address: String::new(), said: None };
+    let _node = Server { child: node, address: String::new(), printed: None };
     let until = Instant::now() + SOON;
     while TcpStream::connect(("127.0.0.1", port)).is_err() {
-        assert!(Instant::now() < until, "it does not come up");
+        assert!(Instant::now() < until, "the node did not start");
         thread::sleep(Duration::from_millis(10));
     }
     let words = format!("http http://127.0.0.1:{port}/ --body hello --rate 300 --duration 1s -c 2");
     let report = report(&format!("{words} --http2 --streams 5"));
     assert_eq!(report["statuses"], serde_json::json!({ "200": 300 }), "{report}");
-    // Nine bytes before the head and before the body, and all of the head that the server has not seen.
+    // Two 9-byte frame headers, the body, and the HPACK-compressed headers.
     let sent = report["sent_bytes"].as_u64().unwrap() / 300;
     assert!((9 + 9 + 5 + 5..100).contains(&sent), "{report}");
     assert!(report["received_bytes"].as_u64().unwrap() > 300 * 20, "{report}");
 }
 
 #[test]
-fn who_stops_a_run_sees_what_there_is() {
+fn interrupted_run_prints_a_partial_report() {
     let seen = Arc::new(AtomicUsize::new(0));
     let address = http_server({
         let seen = Arc::clone(&seen);
@@ -238,11 +241,11 @@ fn who_stops_a_run_sees_what_there_is() {
     let child = command(&words).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let until = Instant::now() + SOON;
     while seen.load(Ordering::Relaxed) < 10 {
-        assert!(Instant::now() < until, "it does not begin");
+        assert!(Instant::now() < until, "the benchmark did not start");
         thread::sleep(Duration::from_millis(5));
     }
-    let told = Command::new("kill").args(["-INT", &child.id().to_string()]).status().unwrap();
-    assert!(told.success());
+    let message = Command::new("kill").args(["-INT", &child.id().to_string()]).status().unwrap();
+    assert!(message.success());
     let output = child.wait_with_output().unwrap();
     assert!(output.status.success(), "{}", text(&output.stderr));
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
@@ -251,8 +254,8 @@ fn who_stops_a_run_sees_what_there_is() {
 }
 
 #[test]
-fn what_cannot_be_measured_is_said_at_once() {
-    // Bound, and nobody listens.
+fn impossible_runs_fail_immediately_with_a_hint() {
+    // The socket is bound but not listening.
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
     socket.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
     let refusing = socket.local_addr().unwrap().as_socket().unwrap();
@@ -269,11 +272,11 @@ fn what_cannot_be_measured_is_said_at_once() {
         ("source 127.0.0.1:1 --rate 10M", 2, "write `10MiB`"),
     ];
     for (words, code, what) in refused {
-        // So that there are too few on every machine.
+        // Set a low limit, so that 64,000 connections exceed it on every host.
         let line = format!("ulimit -n 4096; exec {} bench {words}", env!("CARGO_BIN_EXE_tidegate"));
         let output = Command::new("sh").args(["-c", &line]).output().unwrap();
-        let said = text(&output.stderr);
-        assert_eq!(output.status.code(), Some(code), "{words}: {said}");
-        assert!(said.contains(what) && output.stdout.is_empty(), "{words}: {said}");
+        let printed = text(&output.stderr);
+        assert_eq!(output.status.code(), Some(code), "{words}: {printed}");
+        assert!(printed.contains(what) && output.stdout.is_empty(), "{words}: {printed}");
     }
 }

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use tidegate::admin::api_types::{Limits, Members, Status};
-use tidegate::cluster::transport::keyring::KeyId;
 use tidegate::cli::keys;
+use tidegate::cluster::transport::keyring::KeyId;
 
 use crate::support::backend::Backend;
 use crate::world::{World, backends_of, host, served, until, web_rule};

@@ -460,7 +460,10 @@ async fn a_node_without_a_cluster_takes_the_same_commands_and_explains_refusals(
     }
     // Of several rules, each that has it.
     let done = run_command(&world, CommandKind::Drain, json!({ "backend": &both })).await.unwrap();
-    assert!(done.contains("in web, api; no other backend is available, so clients of web "), "{done}");
+    assert!(
+        done.contains("in web, api; no other backend is available, so clients of web "),
+        "{done}"
+    );
     assert!(!served(world.at(8001)).await);
     assert!(served(world.at(8002)).await);
 }

@@ -200,7 +200,11 @@ cluster: {{ enabled: true, bind_addr: "{host}:9090", state_dir: "{}" }}
         (Add, json!({ "backend": second, "route": "c" }), "the route `c` has no backends"),
         (Add, json!({ "backend": first, "route": "a" }), "backend weight --rule web --route a"),
         (Remove, json!({ "backend": first, "route": "a" }), "the last backend of web/a"),
-        (Drain, json!({ "backend": second, "route": "a" }), &*format!("available: {first} (web/a)")),
+        (
+            Drain,
+            json!({ "backend": second, "route": "a" }),
+            &*format!("available: {first} (web/a)"),
+        ),
         (SetWeight, json!({ "backend": first, "weight": 2, "rule": "web/x" }), "unknown route `x`"),
     ] {
         let refused = run_command(&world, kind, body.clone()).await.unwrap_err();

@@ -36,8 +36,9 @@ rules: [{{ name: web, listen: {listen:?}, protocol: http, routes: [{{ respond: 2
         [(Tcp, rule_port, WORKERS), (Tcp, 9090, 1), (Tcp, 9900, 1), (Tcp, 9901, 1), (Udp, 9090, 1)]
     };
     // A child process of another test can hold a closed socket briefly, between fork and exec.
-    let released =
-        |port: u16| until("the port is free", move || async move { TcpListener::bind((host, port)).is_ok() });
+    let released = |port: u16| {
+        until("the port is free", move || async move { TcpListener::bind((host, port)).is_ok() })
+    };
 
     write_config(&[8001]);
     let node = Node::start(config::load(&file).unwrap().plan).await.unwrap();

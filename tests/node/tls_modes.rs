@@ -7,12 +7,12 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use tidegate::base::drain::{DrainSignal, drain_signal};
-use tidegate::config;
-use tidegate::net::tls::{CertificateFiles, Originator};
-use tidegate::node::Node;
 use tidegate::cli::backend_server::{Backend, Mode, terminator};
 use tidegate::cli::certs;
 use tidegate::cli::client::{self, Credentials, Summary};
+use tidegate::config;
+use tidegate::net::tls::{CertificateFiles, Originator};
+use tidegate::node::Node;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;

@@ -1,5 +1,4 @@
-//! The backend's HTTP/1.1 with keep-alive: answers that name the backend and show the request, of
-//! any size, status and delay.
+//! The test backend's HTTP/1.1 server, with controllable response size, status and delay.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -19,12 +18,12 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use super::request_dump::{as_json, as_text, wants_json};
 use super::{Stream, greeting};
 
-/// Longest `/delay/TIME`.
+/// Upper limit for `/delay/TIME`.
 const MAX_DELAY: Duration = Duration::from_secs(60);
 /// The bytes of `/bytes/N`.
 static ZEROS: [u8; 64 * 1024] = [b'0'; 64 * 1024];
 
-/// Answers requests.
+/// Handles the requests of one backend.
 pub(super) struct HttpResponder {
     name: String,
     greeting: Bytes,
@@ -37,7 +36,7 @@ impl HttpResponder {
         HttpResponder {
             name: name.to_owned(),
             greeting: greeting(name).into(),
-            // A name that no header can carry is still shown in the body.
+            // A name that is not a valid header value still appears in the body.
             name_header: HeaderValue::from_str(name).unwrap_or(HeaderValue::from_static("?")),
             failing: AtomicBool::new(false),
         }
@@ -46,17 +45,17 @@ impl HttpResponder {
     pub(super) async fn serve(self: Arc<Self>, stream: impl Stream) {
         let service = service_fn(|request| {
             let responder = Arc::clone(&self);
-            async move { Ok::<_, Infallible>(responder.answer(request).await) }
+            async move { Ok::<_, Infallible>(responder.response(request).await) }
         });
         let mut builder = http1::Builder::new();
-        // Idle connections are kept: the proxy in front decides how long.
+        // Never time out idle connections; the proxy in front decides when to close them.
         builder.timer(TokioTimer::new()).header_read_timeout(None).half_close(true);
         let _ = builder.serve_connection(TokioIo::new(stream), service).await;
     }
 
-    async fn answer(&self, request: Request<Incoming>) -> Response<Reply> {
+    async fn response(&self, request: Request<Incoming>) -> Response<Reply> {
         let (request, mut body) = request.into_parts();
-        // An unread body would end the keep-alive.
+        // An unread body would prevent connection reuse.
         while let Some(Ok(_)) = body.frame().await {}
         let json = wants_json(&request.headers);
         let named = || match json {
@@ -84,7 +83,7 @@ impl HttpResponder {
                 tokio::time::sleep(time.min(MAX_DELAY)).await;
                 (StatusCode::OK, named())
             }
-            // Below 200 an answer is not final, and a client would wait for ever.
+            // A 1xx response is not final, so the client would wait forever.
             ("status", _, Some(code @ 200..=599), _) => {
                 (StatusCode::from_u16(code as u16).unwrap_or_default(), named())
             }
@@ -99,23 +98,25 @@ impl HttpResponder {
             }
         };
         let kind = HeaderValue::from_static(body.kind);
-        let mut answer = Response::new(body);
-        *answer.status_mut() = status;
-        answer.headers_mut().insert(CONTENT_TYPE, kind);
-        answer.headers_mut().insert(HeaderName::from_static("x-backend"), self.name_header.clone());
-        answer
+        let mut response = Response::new(body);
+        *response.status_mut() = status;
+        response.headers_mut().insert(CONTENT_TYPE, kind);
+        response
+            .headers_mut()
+            .insert(HeaderName::from_static("x-backend"), self.name_header.clone());
+        response
     }
 }
 
-/// `200ms`, or a number of milliseconds.
+/// Parses a duration such as `200ms`, or a bare number of milliseconds.
 fn delay(text: &str) -> Option<Duration> {
     let ms = text.parse().map(Duration::from_millis);
     ms.ok().or_else(|| humantime::parse_duration(text).ok())
 }
 
-/// A body: a text, then a number of bytes that are never all in memory.
+/// A response body: `text`, followed by `zeros` filler bytes that are streamed.
 struct Reply {
-    /// Its media type.
+    /// The media type.
     kind: &'static str,
     text: Bytes,
     zeros: u64,

@@ -1,4 +1,4 @@
-//! Lines, each printed and answered, so that the traffic can be followed at the backend.
+//! The test backend's line protocol: prints and replies to each line.
 
 use std::io;
 use std::net::SocketAddr;
@@ -12,28 +12,28 @@ use tokio::time::timeout;
 use super::{Printer, Stream};
 use crate::base::text::printable;
 
-/// A longer line is answered in pieces.
-const LONGEST_LINE: u64 = 64 * 1024;
-/// A connection that has been open and silent for this long is no health check, and is printed.
+/// Maximum line length. Longer lines are split.
+const MAX_LINE_LENGTH: u64 = 64 * 1024;
+/// A connection that stays silent for this long is not a health check, so it is printed.
 const CHECK_TIME: Duration = Duration::from_millis(100);
-/// At most this much of a line is printed.
+/// Maximum number of bytes printed per line.
 const PRINTED_BYTES: usize = 200;
 
-/// The other end of a connection.
+/// The client of a connection.
 pub(super) struct Peer {
     address: SocketAddr,
-    /// The client that a PROXY header named.
-    pub(super) named: Option<SocketAddr>,
-    /// The name in its certificate.
+    /// The source address from the PROXY header.
+    pub(super) proxy_source: Option<SocketAddr>,
+    /// The identity in the client certificate.
     pub(super) identity: Option<String>,
 }
 
 impl Peer {
     pub(super) fn new(address: SocketAddr) -> Self {
-        Peer { address, named: None, identity: None }
+        Peer { address, proxy_source: None, identity: None }
     }
 
-    pub(super) fn not_served(&self, why: &str) -> String {
+    pub(super) fn rejected(&self, why: &str) -> String {
         format!("{self} rejected: {why}")
     }
 }
@@ -41,8 +41,8 @@ impl Peer {
 impl std::fmt::Display for Peer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.address.fmt(f)?;
-        if let Some(named) = self.named {
-            write!(f, " for {named}")?;
+        if let Some(proxy_source) = self.proxy_source {
+            write!(f, " for {proxy_source}")?;
         }
         if let Some(identity) = &self.identity {
             write!(f, " ({})", printable(identity, usize::MAX))?;
@@ -51,8 +51,8 @@ impl std::fmt::Display for Peer {
     }
 }
 
-/// Answers every line by `Reply from upstream NAME: ` and the line.
-pub(super) async fn answer(stream: impl Stream, name: &str, peer: &Peer, print: &Printer) {
+/// Replies to each line with `Reply from upstream NAME: ` followed by the line.
+pub(super) async fn respond(stream: impl Stream, name: &str, peer: &Peer, print: &Printer) {
     let (from, to) = tokio::io::split(stream);
     let mut from = BufReader::new(from);
     // Health checks connect and close without sending anything: they are not printed.
@@ -62,7 +62,7 @@ pub(super) async fn answer(stream: impl Stream, name: &str, peer: &Peer, print: 
     }
     let mut count: u64 = 0;
     let print_line = |line: &[u8]| print(&format!("{peer} sent: {}", printable_start(line)));
-    let ended = answer_each(from, to, name, &mut count, &print_line).await;
+    let ended = reply_to_lines(from, to, name, &mut count, &print_line).await;
     let lines = if count == 1 { "1 line".to_owned() } else { format!("{count} lines") };
     match ended {
         Ok(()) => print(&format!("{peer} closed after {lines}")),
@@ -73,7 +73,7 @@ pub(super) async fn answer(stream: impl Stream, name: &str, peer: &Peer, print: 
     }
 }
 
-async fn answer_each(
+async fn reply_to_lines(
     mut from: impl AsyncBufRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
     name: &str,
@@ -83,7 +83,7 @@ async fn answer_each(
     let mut line = Vec::new();
     loop {
         line.clear();
-        if (&mut from).take(LONGEST_LINE).read_until(b'\n', &mut line).await? == 0 {
+        if (&mut from).take(MAX_LINE_LENGTH).read_until(b'\n', &mut line).await? == 0 {
             return to.shutdown().await;
         }
         let text = line.strip_suffix(b"\n").unwrap_or(&line);

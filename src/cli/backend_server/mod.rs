@@ -1,6 +1,5 @@
-//! `tidegate backend-server`: a small named backend, for trying things out, for the demo and for
-//! the compose cluster. Its answers name it, so that balancing can be seen, and it prints what it
-//! receives, so that traffic can be followed at the backend as well.
+//! `tidegate backend-server`: a test backend, also used by the demo and the Compose cluster. Its
+//! responses contain its name, which makes load balancing visible, and it prints what it receives.
 
 mod http;
 mod lines;
@@ -29,60 +28,60 @@ use crate::net::tls::{
     SetupError, TerminatePlan, Terminator, TicketKeys, TlsVersion,
 };
 
-/// Rest after a failed accept.
+/// Delay after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// A PROXY header and a handshake must be done within this.
-const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time allowed for the PROXY header, and separately for the TLS handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The way a backend answers.
+/// The protocol that a backend serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// Every line is printed, and answered by `Reply from upstream NAME: ` and the line.
+    /// Prints each line, and replies with `Reply from upstream NAME: ` followed by the line.
     Lines,
-    /// Every byte comes back, after the line `Reply from upstream NAME` if `greet`.
+    /// Echoes every byte.
     Echo {
-        /// Whether its name comes first.
+        /// Send the line `Reply from upstream NAME` first.
         greet: bool,
     },
-    /// HTTP/1.1 with keep-alive: the backend's name, and the request as it came. `/` is answered
-    /// by the name alone, `/healthz`, `/fail` (toggles the status of `/healthz`), `/bytes/N`,
-    /// `/delay/TIME` and `/status/CODE` do what they say.
+    /// Serves HTTP/1.1 with keep-alive. Responses contain the backend's name and the request,
+    /// except that `/` returns only the name. `/bytes/N`, `/delay/TIME` and `/status/CODE` control
+    /// the response, and `/fail` toggles the status of `/healthz`.
     Http,
 }
 
 /// Prints one line about a backend's traffic.
 pub type Printer = Box<dyn Fn(&str) + Send + Sync>;
 
-/// A backend that is not served yet.
+/// The settings of a test backend.
 pub struct Backend {
-    /// Its name.
+    /// The name used in responses.
     pub name: String,
-    /// The way it answers.
+    /// The protocol to serve.
     pub mode: Mode,
-    /// TLS with its clients; `None`: connections are in the clear.
+    /// TLS termination, or `None` for plaintext.
     pub tls: Option<Terminator>,
-    /// Connections begin with a PROXY header.
+    /// Require a PROXY header on every connection.
     pub proxy_protocol: bool,
-    /// Prints what is received: in [`Mode::Lines`] all of it, else only connections that were
-    /// refused. A connection that closes without sending anything is never printed.
+    /// Prints all traffic in [`Mode::Lines`], and only rejected connections in other modes. A
+    /// connection that closes without sending anything is never printed.
     pub print: Printer,
 }
 
-/// Why a backend cannot speak TLS.
+/// An error in a backend's TLS setup.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// A file cannot be used.
+    /// A file is unreadable or invalid.
     #[error(transparent)]
     File(#[from] MaterialError),
-    /// The certificates do not fit together.
+    /// The certificates are inconsistent.
     #[error(transparent)]
     Setup(#[from] SetupError),
 }
 
-/// TLS with this certificate; with `client_ca` clients must show certificates of it.
+/// Builds a TLS terminator. With `client_ca`, clients must present a certificate from that CA.
 ///
 /// # Errors
-/// A file cannot be read, or holds something else.
+/// A file is unreadable or invalid.
 pub fn terminator(
     files: CertificateFiles,
     client_ca: Option<PathBuf>,
@@ -99,8 +98,8 @@ pub fn terminator(
         min_version: TlsVersion::Tls12,
         alpn: Vec::new(),
     };
-    // Where clients must show certificates, each connection has them shown: a session would go on
-    // with one that was renewed since.
+    // Disable resumption with mTLS, because a resumed session would keep using a client certificate
+    // that has since been renewed.
     let tickets = match &plan.clients {
         Some(_) => TicketKeys::new().ticketer(b""),
         None => aws_lc_rs::Ticketer::new().map_err(SetupError::Tls)?,
@@ -120,8 +119,8 @@ impl Backend {
         }
     }
 
-    /// Serves until `drain` reaches [`Draining::Over`] or its owner is gone; connections that are
-    /// open then are cut. A failed accept does not end it.
+    /// Serves until `drain` reaches [`Draining::Over`] or its signal is dropped, then closes all
+    /// open connections. Accept errors are retried.
     pub async fn serve(self, listener: TcpListener, mut drain: DrainWatch) {
         let responder = Arc::new(HttpResponder::new(&self.name));
         let backend = Arc::new(self);
@@ -137,7 +136,7 @@ impl Backend {
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             };
-            // Small answers must not wait for the client's acknowledgement.
+            // Do not let Nagle's algorithm delay small responses.
             let _ = stream.set_nodelay(true);
             let (backend, responder) = (Arc::clone(&backend), Arc::clone(&responder));
             connections
@@ -145,7 +144,6 @@ impl Backend {
         }
     }
 
-    /// One connection to its end.
     async fn serve_connection(
         &self,
         mut stream: TcpStream,
@@ -154,32 +152,32 @@ impl Backend {
     ) {
         let mut peer = Peer::new(address);
         if self.proxy_protocol {
-            match within_deadline(header(&mut stream)).await {
-                Ok(named) => peer.named = named,
-                Err(why) => return self.print_refused(&peer, why.as_deref()),
+            match with_handshake_timeout(header(&mut stream)).await {
+                Ok(proxy_source) => peer.proxy_source = proxy_source,
+                Err(why) => return self.print_rejected(&peer, why.as_deref()),
             }
         }
-        let Some(tls) = &self.tls else { return self.answer(stream, &peer, responder).await };
-        match within_deadline(tls.accept_plainly(stream)).await {
+        let Some(tls) = &self.tls else { return self.respond(stream, &peer, responder).await };
+        match with_handshake_timeout(tls.accept_plainly(stream)).await {
             Ok((stream, identity)) => {
                 peer.identity = identity.map(|identity| identity.name().to_owned());
-                self.answer(stream, &peer, responder).await;
+                self.respond(stream, &peer, responder).await;
             }
-            Err(why) => self.print_refused(&peer, why.as_deref()),
+            Err(why) => self.print_rejected(&peer, why.as_deref()),
         }
     }
 
-    /// `why`: `None` if the peer closed by itself, as health checks do.
-    fn print_refused(&self, peer: &Peer, why: Option<&str>) {
+    /// `why` is `None` if the peer simply closed the connection, as health checks do.
+    fn print_rejected(&self, peer: &Peer, why: Option<&str>) {
         if let Some(why) = why {
-            (self.print)(&peer.not_served(why));
+            (self.print)(&peer.rejected(why));
         }
     }
 
-    /// Answers in the way of `mode` until the client closes; how it closes does not matter.
-    async fn answer(&self, stream: impl Stream, peer: &Peer, responder: Arc<HttpResponder>) {
+    /// Serves the configured protocol until the client closes, and ignores errors.
+    async fn respond(&self, stream: impl Stream, peer: &Peer, responder: Arc<HttpResponder>) {
         match self.mode {
-            Mode::Lines => lines::answer(stream, &self.name, peer, &self.print).await,
+            Mode::Lines => lines::respond(stream, &self.name, peer, &self.print).await,
             Mode::Echo { greet } => drop(self.echo(stream, greet).await),
             Mode::Http => responder.serve(stream).await,
         }
@@ -195,7 +193,7 @@ impl Backend {
     }
 }
 
-/// With TLS or without.
+/// A plaintext or TLS stream.
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream for S {}
@@ -204,43 +202,44 @@ fn greeting(name: &str) -> String {
     format!("Reply from upstream {name}\n")
 }
 
-/// The result of `greeting` within its time, or why there is none; `None`: the peer closed.
-async fn within_deadline<T, E: Into<RefusalReason>>(
+/// Applies the handshake timeout. The error is the reason to print, or `None` if the peer closed
+/// the connection.
+async fn with_handshake_timeout<T, E: Into<RejectReason>>(
     greeting: impl Future<Output = Result<T, E>>,
 ) -> Result<T, Option<String>> {
-    match timeout(GREETING_TIMEOUT, greeting).await {
+    match timeout(HANDSHAKE_TIMEOUT, greeting).await {
         Ok(done) => done.map_err(|error| error.into().0),
-        Err(_) => Err(Some(format!("handshake timed out after {} s", GREETING_TIMEOUT.as_secs()))),
+        Err(_) => Err(Some(format!("handshake timed out after {} s", HANDSHAKE_TIMEOUT.as_secs()))),
     }
 }
 
-/// Why a connection was refused; `None`: the peer closed by itself.
-struct RefusalReason(Option<String>);
+/// Why a connection was rejected, or `None` if the peer closed it.
+struct RejectReason(Option<String>);
 
-impl From<HandshakeFault> for RefusalReason {
-    fn from(fault: HandshakeFault) -> Self {
-        RefusalReason(match fault {
+impl From<HandshakeFault> for RejectReason {
+    fn from(error: HandshakeFault) -> Self {
+        RejectReason(match error {
             HandshakeFault::Gone(_) => None,
-            fault => Some(fault.to_string()),
+            error => Some(error.to_string()),
         })
     }
 }
 
-impl From<HeaderFault> for RefusalReason {
-    fn from(fault: HeaderFault) -> Self {
-        RefusalReason(Some(fault.to_string()))
+impl From<HeaderFault> for RejectReason {
+    fn from(error: HeaderFault) -> Self {
+        RejectReason(Some(error.to_string()))
     }
 }
 
-impl From<io::Error> for RefusalReason {
+impl From<io::Error> for RejectReason {
     fn from(_: io::Error) -> Self {
-        RefusalReason(None)
+        RejectReason(None)
     }
 }
 
-/// The client that the PROXY header names. Reads byte by byte, so that nothing behind it is
-/// consumed.
-async fn header(stream: &mut TcpStream) -> Result<Option<SocketAddr>, RefusalReason> {
+/// Reads the PROXY header and returns its source address. Reads one byte at a time, so that no
+/// payload is consumed.
+async fn header(stream: &mut TcpStream) -> Result<Option<SocketAddr>, RejectReason> {
     let mut bytes = Vec::new();
     loop {
         bytes.push(stream.read_u8().await?);

@@ -1,5 +1,4 @@
-//! A request as the backend got it, told back to its client: what a proxy in front made of it can
-//! be seen.
+//! Formats a request for the response body, to show how a proxy in front has changed it.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -8,7 +7,7 @@ use hyper::header::{ACCEPT, HeaderMap};
 use hyper::http::request::Parts;
 use serde_json::json;
 
-/// Whether JSON is asked for by name; `*/*` is content with text.
+/// Whether `Accept` explicitly lists JSON. `*/*` gets plain text.
 pub(super) fn wants_json(headers: &HeaderMap) -> bool {
     let accepted = headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
     accepted.flat_map(|value| value.split(',')).any(|range| {
@@ -17,7 +16,7 @@ pub(super) fn wants_json(headers: &HeaderMap) -> bool {
     })
 }
 
-/// The request's line and headers, a line each.
+/// Formats the request line and headers, one per line.
 pub(super) fn as_text(request: &Parts) -> String {
     let mut text = format!("{} {} {:?}\n", request.method, request.uri, request.version);
     for (name, value) in &request.headers {
@@ -27,7 +26,7 @@ pub(super) fn as_text(request: &Parts) -> String {
     text
 }
 
-/// One object on a line. A header may come several times, so each has a list of values.
+/// Formats the request as one line of JSON. Each header maps to a list, because headers can repeat.
 pub(super) fn as_json(backend: &str, request: &Parts) -> String {
     let mut headers: BTreeMap<&str, Vec<_>> = BTreeMap::new();
     for (name, value) in &request.headers {

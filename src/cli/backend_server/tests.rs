@@ -1,11 +1,11 @@
-//! The backend on real sockets.
+//! Tests of the backend over real sockets.
 
 use std::sync::mpsc::{Receiver, channel};
 
 use super::*;
 use crate::base::drain::{DrainSignal, drain_signal};
-use crate::net::tls::{OriginatePlan, Originator, Trust};
 use crate::cli::certs::{self, CertsOptions};
+use crate::net::tls::{OriginatePlan, Originator, Trust};
 
 const DEADLINE: Duration = Duration::from_secs(20);
 
@@ -35,7 +35,7 @@ async fn get(address: SocketAddr, path: &str) -> String {
 }
 
 #[tokio::test]
-async fn an_echo_gives_back_every_byte_and_its_end() {
+async fn echo_returns_every_byte_and_the_eof() {
     let (address, _signal) = start(Mode::Echo { greet: false }).await;
     let long = "0123456789".repeat(50_000);
     assert_eq!(exchange(address, "ping\n").await, "ping\n");
@@ -54,24 +54,24 @@ async fn an_echo_gives_back_every_byte_and_its_end() {
 }
 
 #[tokio::test]
-async fn a_greeting_names_the_backend_first() {
+async fn greeting_precedes_the_echo() {
     let (address, _signal) = start(Mode::Echo { greet: true }).await;
     assert_eq!(exchange(address, "ping\n").await, "Reply from upstream b1\nping\n");
 }
 
 #[tokio::test]
-async fn http_names_the_backend_and_keeps_the_connection() {
+async fn http_responses_name_the_backend_and_support_keep_alive() {
     let (address, _signal) = start(Mode::Http).await;
     let post = "POST / HTTP/1.1\r\nHost: b\r\nContent-Length: 3\r\n\r\nabc";
     let head = "HEAD / HTTP/1.1\r\nHost: b\r\nConnection: close\r\n\r\n";
-    let answers = exchange(address, &format!("{post}{head}")).await;
-    assert_eq!(answers.matches("x-backend: b1\r\n").count(), 2, "{answers}");
-    assert_eq!(answers.matches("\r\n\r\nReply from upstream b1\n").count(), 1, "{answers}");
-    assert_eq!(answers.matches("content-length: 23\r\n").count(), 2, "{answers}");
+    let responses = exchange(address, &format!("{post}{head}")).await;
+    assert_eq!(responses.matches("x-backend: b1\r\n").count(), 2, "{responses}");
+    assert_eq!(responses.matches("\r\n\r\nReply from upstream b1\n").count(), 1, "{responses}");
+    assert_eq!(responses.matches("content-length: 23\r\n").count(), 2, "{responses}");
 }
 
 #[tokio::test]
-async fn http_shows_the_request_as_text_or_as_json_where_that_is_asked_for() {
+async fn http_dumps_the_request_as_text_or_json() {
     let (address, _signal) = start(Mode::Http).await;
     let ask = |accept: &str| {
         format!(
@@ -79,8 +79,8 @@ async fn http_shows_the_request_as_text_or_as_json_where_that_is_asked_for() {
              Content-Length: 3\r\nConnection: close\r\n\r\nabc"
         )
     };
-    let answer = exchange(address, &ask("*/*")).await;
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+    let response = exchange(address, &ask("*/*")).await;
+    let (head, body) = response.split_once("\r\n\r\n").unwrap();
     assert!(head.starts_with("HTTP/1.1 200 OK\r\ncontent-type: text/plain"), "{head}");
     let mut lines = body.lines();
     assert_eq!(lines.next(), Some("Reply from upstream b1"));
@@ -90,8 +90,8 @@ async fn http_shows_the_request_as_text_or_as_json_where_that_is_asked_for() {
         assert!(headers.contains(&header), "no {header} in {headers:?}");
     }
 
-    let answer = exchange(address, &ask("text/html;q=0.5, Application/JSON; q=1")).await;
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+    let response = exchange(address, &ask("text/html;q=0.5, Application/JSON; q=1")).await;
+    let (head, body) = response.split_once("\r\n\r\n").unwrap();
     assert!(head.contains("\r\ncontent-type: application/json\r\n"), "{head}");
     let shown: serde_json::Value = serde_json::from_str(body).unwrap();
     assert_eq!(shown["name"], "b1");
@@ -101,21 +101,21 @@ async fn http_shows_the_request_as_text_or_as_json_where_that_is_asked_for() {
 }
 
 #[tokio::test]
-async fn health_can_be_made_to_fail_and_to_heal() {
+async fn fail_toggles_the_health_status() {
     let (address, _signal) = start(Mode::Http).await;
     for want in ["200 OK", "503 Service Unavailable", "200 OK"] {
-        let answer = get(address, "/healthz").await;
-        assert!(answer.starts_with(&format!("HTTP/1.1 {want}")), "{answer}");
+        let response = get(address, "/healthz").await;
+        assert!(response.starts_with(&format!("HTTP/1.1 {want}")), "{response}");
         get(address, "/fail").await;
     }
 }
 
 #[tokio::test]
-async fn sizes_statuses_and_delays_are_as_asked() {
+async fn paths_control_size_status_and_delay() {
     let (address, _signal) = start(Mode::Http).await;
     for length in [0, 1, 65_536, 200_000] {
-        let answer = get(address, &format!("/bytes/{length}")).await;
-        assert_eq!(answer.split_once("\r\n\r\n").unwrap().1.len(), length);
+        let response = get(address, &format!("/bytes/{length}")).await;
+        assert_eq!(response.split_once("\r\n\r\n").unwrap().1.len(), length);
     }
     assert!(get(address, "/status/418").await.starts_with("HTTP/1.1 418 "));
     assert!(get(address, "/status/204").await.starts_with("HTTP/1.1 204 "));
@@ -132,7 +132,7 @@ async fn sizes_statuses_and_delays_are_as_asked() {
 }
 
 #[tokio::test]
-async fn a_drained_backend_cuts_what_is_open() {
+async fn shutdown_closes_open_connections() {
     let (address, signal) = start(Mode::Echo { greet: false }).await;
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(b"x").await.unwrap();
@@ -166,17 +166,17 @@ async fn next(lines: &mut Receiver<String>) -> String {
 }
 
 #[tokio::test]
-async fn every_line_is_printed_and_answered_by_name() {
+async fn every_line_is_printed_and_gets_a_reply() {
     let (backend, mut lines) = printing_backend(None, false);
     let (address, _signal) = serve(backend).await;
-    let answers = exchange(address, "hello\r\nand \x1b[2J\n\nhalf").await;
+    let responses = exchange(address, "hello\r\nand \x1b[2J\n\nhalf").await;
     let want = [
         "Reply from upstream b1: hello\n",
         "Reply from upstream b1: and \x1b[2J\n",
         "Reply from upstream b1: \n",
         "Reply from upstream b1: half\n",
     ];
-    assert_eq!(answers, want.concat());
+    assert_eq!(responses, want.concat());
     for printed in [
         "127.0.0.1 opened",
         "127.0.0.1 sent: hello",
@@ -190,16 +190,16 @@ async fn every_line_is_printed_and_answered_by_name() {
 }
 
 #[tokio::test]
-async fn a_line_without_an_end_is_answered_in_pieces() {
+async fn overlong_line_is_split() {
     let (backend, _lines) = printing_backend(None, false);
     let (address, _signal) = serve(backend).await;
-    let answers = exchange(address, &"x".repeat(100_000)).await;
-    assert_eq!(answers.lines().count(), 2);
-    assert_eq!(answers.matches('x').count(), 100_000);
+    let responses = exchange(address, &"x".repeat(100_000)).await;
+    assert_eq!(responses.lines().count(), 2);
+    assert_eq!(responses.matches('x').count(), 100_000);
 }
 
 #[tokio::test]
-async fn a_proxy_header_is_taken_off_and_the_client_it_names_is_printed() {
+async fn proxy_header_is_stripped_and_its_source_is_printed() {
     let (backend, mut lines) = printing_backend(None, true);
     let (address, _signal) = serve(backend).await;
     let bytes = "PROXY TCP4 192.0.2.7 192.0.2.8 4000 443\r\nhello\n";
@@ -213,7 +213,7 @@ async fn a_proxy_header_is_taken_off_and_the_client_it_names_is_printed() {
 }
 
 #[tokio::test]
-async fn over_mutual_tls_the_clients_name_is_printed_and_a_client_without_one_is_refused() {
+async fn mtls_prints_the_identity_and_rejects_anonymous_clients() {
     let dir = tempfile::tempdir().unwrap();
     let options = CertsOptions {
         dir: dir.path().to_owned(),
@@ -250,13 +250,13 @@ async fn over_mutual_tls_the_clients_name_is_printed_and_a_client_without_one_is
     assert_eq!(next(&mut lines).await, "127.0.0.1 (client.a) sent: hello");
     assert_eq!(next(&mut lines).await, "127.0.0.1 (client.a) closed after 1 line");
     let stream = TcpStream::connect(address).await.unwrap();
-    // In TLS 1.3 a client learns only later that it is refused.
+    // In TLS 1.3, the client's handshake completes before the server rejects it.
     let _stream = client(None).connect_plainly(stream).await;
     assert_eq!(next(&mut lines).await, "127.0.0.1 rejected: no client certificate was shown");
 }
 
 #[tokio::test]
-async fn a_connection_that_closes_at_once_is_not_printed_and_one_that_stays_is() {
+async fn only_connections_that_stay_open_are_printed() {
     let (backend, mut lines) = printing_backend(None, false);
     let (address, _signal) = serve(backend).await;
     assert_eq!(exchange(address, "").await, "");

@@ -1,5 +1,5 @@
-//! `tidegate bench`: its arguments, and who sees what of a run. The result goes to standard output,
-//! everything else to standard error.
+//! Arguments and output of `tidegate bench`. The report goes to standard output, and everything
+//! else to standard error.
 
 use std::io::{self, IsTerminal, Write};
 use std::net::SocketAddr;
@@ -8,18 +8,18 @@ use std::sync::Arc;
 use std::thread::available_parallelism;
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
 use crate::base::Endpoint;
+use crate::cli::backend_server;
+use crate::cli::bench::listen::{Role, Server};
+use crate::cli::bench::plan::{MAX_CONNECTIONS, MAX_SIZE};
+use crate::cli::bench::{self, BenchPlan, BenchTls, Report, Request, Work};
 use crate::config::{Url, parse_size};
 use crate::net::raise_descriptor_limit;
 use crate::net::tls::{Certificate, CertificateFiles, OriginatePlan, Roots, Terminator, Trust};
-use crate::cli::backend_server;
-use crate::cli::bench::listen::{Listening, Role};
-use crate::cli::bench::plan::{MOST_CONNECTIONS, MOST_SIZE};
-use crate::cli::bench::{self, BenchPlan, BenchTls, Report, Request, Work};
+use clap::{Args, Subcommand};
 
-use crate::cli::console::{Fault, block_on, failed, is_dumb, print, stop_signal};
 use crate::cli::admin_api::{Format, JsonArgs, duration};
+use crate::cli::console::{CliError, block_on, failed, is_dumb, print, stop_signal};
 
 /// The benchmark to run.
 #[derive(Clone, Debug, Subcommand)]
@@ -239,14 +239,14 @@ fn time(text: &str) -> Result<Duration, String> {
 fn size(text: &str) -> Result<usize, String> {
     match parse_size(text)? {
         0 => Err("must be at least 1".to_owned()),
-        size if size > MOST_SIZE => Err(format!("must be at most {} MiB", MOST_SIZE >> 20)),
+        size if size > MAX_SIZE => Err(format!("must be at most {} MiB", MAX_SIZE >> 20)),
         size => usize::try_from(size).map_err(|error| error.to_string()),
     }
 }
 
 fn connections(text: &str) -> Result<usize, String> {
-    let number = text.parse().ok().filter(|number| (1..=MOST_CONNECTIONS).contains(number));
-    number.ok_or_else(|| format!("expected a number from 1 to {MOST_CONNECTIONS}"))
+    let number = text.parse().ok().filter(|number| (1..=MAX_CONNECTIONS).contains(number));
+    number.ok_or_else(|| format!("expected a number from 1 to {MAX_CONNECTIONS}"))
 }
 
 fn rate(text: &str) -> Result<f64, String> {
@@ -254,11 +254,11 @@ fn rate(text: &str) -> Result<f64, String> {
     rate.ok_or_else(|| "expected a number from 0.001 to 100000000".to_owned())
 }
 
-pub(in crate::cli) fn run(command: BenchCommand) -> Result<(), Fault> {
+pub(in crate::cli) fn run(command: BenchCommand) -> Result<(), CliError> {
     match command {
         BenchCommand::Http(args) => http(args),
         BenchCommand::Echo(EchoArgs { to, size, no_keepalive, load, rate, tls }) => {
-            let work = Work::Echo { size, keep: !no_keepalive };
+            let work = Work::Echo { size, keep_alive: !no_keepalive };
             measure(&load, to, tls.read()?, rate.rate, work)
         }
         BenchCommand::Connect(ConnectArgs { to, reset, load, rate, tls }) => {
@@ -275,7 +275,7 @@ pub(in crate::cli) fn run(command: BenchCommand) -> Result<(), Fault> {
     }
 }
 
-fn http(args: HttpArgs) -> Result<(), Fault> {
+fn http(args: HttpArgs) -> Result<(), CliError> {
     let body = match (args.body, args.size) {
         (Some(text), _) => match text.strip_prefix('@') {
             Some(file) => read_body(file)?,
@@ -288,12 +288,14 @@ fn http(args: HttpArgs) -> Result<(), Fault> {
         false => http::Method::POST,
     });
     if method == http::Method::CONNECT {
-        return Err(Fault::Usage("the CONNECT method is not supported; use `bench echo`".to_owned()));
+        return Err(CliError::Usage(
+            "the CONNECT method is not supported; use `bench echo`".to_owned(),
+        ));
     }
     let tls = match args.url.tls {
         true => Some(args.trust.read()?),
         false if args.trust.is_given() => {
-            return Err(Fault::Usage("TLS options require an `https://` URL".to_owned()));
+            return Err(CliError::Usage("TLS options require an `https://` URL".to_owned()));
         }
         false => None,
     };
@@ -301,36 +303,38 @@ fn http(args: HttpArgs) -> Result<(), Fault> {
     let to = args.url.endpoint.clone();
     let request = Box::new(Request { method, url: args.url, headers, body: body.into() });
     let streams = args.http2.then_some(args.streams.into());
-    let work = Work::Http { request, keep: !args.no_keepalive, streams };
+    let work = Work::Http { request, keep_alive: !args.no_keepalive, streams };
     measure(&args.load, to, tls, args.rate.rate, work)
 }
 
-fn read_body(file: &str) -> Result<Vec<u8>, Fault> {
-    let fault = |why: &dyn std::fmt::Display| Fault::Failed(format!("cannot read {file}: {why}"));
+fn read_body(file: &str) -> Result<Vec<u8>, CliError> {
+    let fault =
+        |why: &dyn std::fmt::Display| CliError::Failed(format!("cannot read {file}: {why}"));
     let body = std::fs::read(file).map_err(|error| fault(&error))?;
-    if body.len() as u64 > MOST_SIZE {
-        return Err(fault(&format!("it is larger than {} MiB", MOST_SIZE >> 20)));
+    if body.len() as u64 > MAX_SIZE {
+        return Err(fault(&format!("it is larger than {} MiB", MAX_SIZE >> 20)));
     }
     Ok(body)
 }
 
-fn bulk(args: BulkArgs, work: Work, role: Role) -> Result<(), Fault> {
+fn bulk(args: BulkArgs, work: Work, role: Role) -> Result<(), CliError> {
     if let Some(address) = args.listen.listen {
         return listen(address, &args, role);
     }
-    // Clap asks for one of the two.
-    let to = args.to.ok_or_else(|| Fault::Usage("specify an address or `--listen`".to_owned()))?;
+    // Clap requires either an address or `--listen`.
+    let to =
+        args.to.ok_or_else(|| CliError::Usage("specify an address or `--listen`".to_owned()))?;
     let rate = args.rate.map(|rate| rate as f64 / args.size as f64);
     measure(&args.load, to, args.tls.read()?, rate, work)
 }
 
 impl TlsArgs {
-    fn read(self) -> Result<Option<BenchTls>, Fault> {
+    fn read(self) -> Result<Option<BenchTls>, CliError> {
         match self.tls {
             true => self.trust.read().map(Some),
-            false if self.trust.is_given() => {
-                Err(Fault::Usage("TLS options have no effect on a plaintext connection; add `--tls`".to_owned()))
-            }
+            false if self.trust.is_given() => Err(CliError::Usage(
+                "TLS options have no effect on a plaintext connection; add `--tls`".to_owned(),
+            )),
             false => Ok(None),
         }
     }
@@ -342,7 +346,7 @@ impl TrustArgs {
         named || self.insecure || self.resume
     }
 
-    fn read(self) -> Result<BenchTls, Fault> {
+    fn read(self) -> Result<BenchTls, CliError> {
         let trust = match self.ca {
             Some(ca) => Trust::Roots(Arc::new(Roots::read(ca).map_err(failed)?)),
             None if self.insecure => Trust::Anybody,
@@ -366,14 +370,14 @@ fn measure(
     tls: Option<BenchTls>,
     rate: Option<f64>,
     work: Work,
-) -> Result<(), Fault> {
+) -> Result<(), CliError> {
     let bulk = matches!(work, Work::Send { .. } | Work::Receive { .. });
     let connections = load.connections.unwrap_or(if bulk { 1 } else { 50 });
     let LoadArgs { duration, warmup, timeout, .. } = *load;
     let threads = load.threads.map_or_else(|| cpus().min(connections), usize::from);
     let plan = BenchPlan { to, tls, work, connections, threads, rate, warmup, duration, timeout };
-    if let Some(fault) = plan.fault(raise_descriptor_limit().map_err(failed)?) {
-        return Err(Fault::Usage(fault));
+    if let Some(error) = plan.validation_error(raise_descriptor_limit().map_err(failed)?) {
+        return Err(CliError::Usage(error));
     }
     let report = block_on(async {
         let stopped = stop_signal().map_err(failed)?;
@@ -383,16 +387,16 @@ fn measure(
         report.map_err(failed)
     })??;
     show(&report, load.format)?;
-    match report.came_through() {
+    match report.succeeded() {
         true => Ok(()),
         false if report.completed > 0 => {
-            Err(Fault::Failed("no response had a status below 400".to_owned()))
+            Err(CliError::Failed("no response had a status below 400".to_owned()))
         }
-        false => Err(Fault::Failed("no operation succeeded".to_owned())),
+        false => Err(CliError::Failed("no operation succeeded".to_owned())),
     }
 }
 
-fn listen(address: SocketAddr, args: &BulkArgs, role: Role) -> Result<(), Fault> {
+fn listen(address: SocketAddr, args: &BulkArgs, role: Role) -> Result<(), CliError> {
     let threads = args.load.threads.map_or_else(cpus, usize::from);
     let tls = match (args.tls.trust.cert.clone(), args.tls.trust.key.clone()) {
         (Some(cert), Some(key)) => Some(terminator(cert, key)?),
@@ -402,39 +406,41 @@ fn listen(address: SocketAddr, args: &BulkArgs, role: Role) -> Result<(), Fault>
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build();
     runtime.map_err(failed)?.block_on(async {
-        let bound = Listening::bind(address, role, args.size, threads, tls).await;
+        let bound = Server::bind(address, role, args.size, threads, tls).await;
         let bound = bound.map_err(|error| {
-            Fault::Failed(format!("cannot listen on {address}: {error}; choose another `--listen`"))
+            CliError::Failed(format!(
+                "cannot listen on {address}: {error}; choose another `--listen`"
+            ))
         })?;
         let end = Arc::new(bound);
         let mut stopped = std::pin::pin!(stop_signal().map_err(failed)?);
-        tell(&format!("listening on {}\n", end.address().map_err(failed)?));
+        print_stderr(&format!("listening on {}\n", end.address().map_err(failed)?));
         let line = StatusLine::new();
-        let mut came = false;
+        let mut transferred = false;
         loop {
-            let mut over = false;
+            let mut interrupted = false;
             let stop = async {
                 (&mut stopped).await;
-                over = true;
+                interrupted = true;
             };
             let report = end.run(stop, &|progress| line.show(progress)).await;
             line.clear();
             if let Some(report) = &report {
-                came |= report.sent_bytes + report.received_bytes > 0;
+                transferred |= report.sent_bytes + report.received_bytes > 0;
                 show(report, args.load.format)?;
             }
-            if over || args.listen.once {
+            if interrupted || args.listen.once {
                 break;
             }
         }
-        match came {
+        match transferred {
             true => Ok(()),
-            false => Err(Fault::Failed("no data was transferred".to_owned())),
+            false => Err(CliError::Failed("no data was transferred".to_owned())),
         }
     })
 }
 
-fn terminator(cert: PathBuf, key: PathBuf) -> Result<Terminator, Fault> {
+fn terminator(cert: PathBuf, key: PathBuf) -> Result<Terminator, CliError> {
     let files = CertificateFiles { cert, key, ocsp: None };
     backend_server::terminator(files, None).map_err(failed)
 }
@@ -443,19 +449,19 @@ fn cpus() -> usize {
     available_parallelism().map_or(1, usize::from)
 }
 
-fn show(report: &Report, format: Format) -> Result<(), Fault> {
+fn show(report: &Report, format: Format) -> Result<(), CliError> {
     match format {
         Format::Table => print(&report.to_string()),
         Format::Json => print(&(serde_json::to_string(report).map_err(failed)? + "\n")),
     }
 }
 
-/// For who watches; a closed standard error makes no difference.
-fn tell(text: &str) {
+/// Writes to standard error and ignores write errors.
+fn print_stderr(text: &str) {
     let _ = io::stderr().write_all(text.as_bytes());
 }
 
-/// A line that is written over and over, where somebody sees it.
+/// A progress line that is redrawn in place. It is disabled unless standard error is a terminal.
 struct StatusLine(bool);
 
 impl StatusLine {
@@ -465,13 +471,13 @@ impl StatusLine {
 
     fn show(&self, what: impl std::fmt::Display) {
         if self.0 {
-            tell(&format!("\r{what}\x1b[K"));
+            print_stderr(&format!("\r{what}\x1b[K"));
         }
     }
 
     fn clear(&self) {
         if self.0 {
-            tell("\r\x1b[K");
+            print_stderr("\r\x1b[K");
         }
     }
 }

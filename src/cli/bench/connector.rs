@@ -1,4 +1,4 @@
-//! Connections to what is measured.
+//! Opens connections to the benchmark target.
 
 use std::io;
 use std::net::SocketAddr;
@@ -14,7 +14,7 @@ use crate::base::{Endpoint, Host};
 use crate::net::tls::Originator;
 use crate::net::{TcpOptions, connect};
 
-/// With TLS or without.
+/// A plaintext or TLS stream.
 pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream for S {}
@@ -25,15 +25,15 @@ pub(super) struct Connector {
     address: SocketAddr,
     tls: Option<Originator>,
     options: TcpOptions,
-    /// Close by a reset, which leaves no port waiting.
+    /// Close with a TCP reset, which avoids TIME_WAIT.
     reset: bool,
 }
 
 impl Connector {
-    /// Looks the name up once, and takes the first of its addresses that answers.
+    /// Resolves the target once, and picks the first address that accepts a connection.
     ///
     /// # Errors
-    /// There is no such name, or TLS cannot be set up.
+    /// The name does not resolve, or the TLS setup fails.
     pub(super) async fn new(
         to: &Endpoint,
         tls: Option<&BenchTls>,
@@ -65,12 +65,13 @@ impl Connector {
         Ok(Connector { address, tls, options: TcpOptions::default(), reset })
     }
 
-    /// A new connection, TLS included, and the protocol that TLS has agreed on.
+    /// Connects and completes the TLS handshake, if any. Also returns the protocol negotiated by
+    /// ALPN.
     pub(super) async fn open(&self) -> Result<(Box<dyn Stream>, Option<Vec<u8>>), Failure> {
         let stream = connect(self.address, &self.options).await;
         let stream = stream.map_err(|error| Failure::connecting(&error))?;
         if self.reset {
-            // Without it the connection ends in the usual way, and the ports run out sooner.
+            // If this fails, connections close normally and ports run out sooner.
             let _ = SockRef::from(&stream).set_linger(Some(Duration::ZERO));
         }
         let Some(tls) = &self.tls else { return Ok((Box::new(stream), None)) };

@@ -1,4 +1,4 @@
-//! The unit that is repeated and timed: a request and its answer, a connection, or a piece of bulk.
+//! The operation that is repeated and timed: a request, a connection, or one bulk read or write.
 
 mod bulk;
 mod counted;
@@ -15,28 +15,28 @@ pub(super) use open::Open;
 
 use super::failure::Failure;
 
-/// What an exchange has carried.
+/// The result of a completed exchange.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Done {
-    /// Bytes, without those of TLS.
+    /// Application bytes, excluding TLS overhead.
     pub(super) sent: u64,
     pub(super) received: u64,
-    /// Of HTTP.
+    /// The HTTP status code.
     pub(super) status: Option<u16>,
 }
 
-/// A way of exchanging something with a server.
+/// One kind of benchmark operation.
 pub(super) trait Exchange: Send + Sync + 'static {
-    /// What is kept between two exchanges.
+    /// The connection state that is reused between exchanges.
     type Connection: Send + 'static;
-    /// Whether exchanges go over connections that were opened before.
-    const KEEPS: bool = true;
+    /// Whether exchanges reuse connections that were opened in advance.
+    const REUSES_CONNECTIONS: bool = true;
 
     /// Opens a connection.
     fn open(&self) -> impl Future<Output = Result<Self::Connection, Failure>> + Send;
 
-    /// Exchanges once, on `connection` if there is one, else on a new one, and leaves there what can be
-    /// used again.
+    /// Performs one exchange on `connection`, or on a new one if it is `None`. Leaves the
+    /// connection there if it is reusable.
     fn exchange(
         &self,
         connection: &mut Option<Self::Connection>,

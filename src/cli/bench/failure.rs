@@ -1,4 +1,4 @@
-//! Why an exchange failed, by kinds that a script can count.
+//! Classifies failed exchanges for the report.
 
 use std::fmt;
 use std::io;
@@ -9,34 +9,34 @@ use crate::base::text::masked;
 use crate::net::tls::HandshakeFault;
 use crate::net::{is_out_of_ports, is_resource_exhaustion};
 
-/// A kind of failure. Its name in lower case is the one in the JSON.
+/// A kind of failure. The snake_case variant names appear in the JSON report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FailureKind {
-    /// Nobody listens there.
+    /// The connection was refused.
     Refused,
-    /// No connection for another reason.
+    /// Connecting failed for another reason.
     Connect,
-    /// This machine has no port left for another connection.
+    /// This host has run out of ephemeral ports.
     NoLocalPort,
-    /// This process or machine has no descriptor, buffer or memory left.
+    /// This process or host has run out of descriptors, buffers or memory.
     NoResources,
-    /// The handshake failed.
+    /// The TLS handshake failed.
     Tls,
-    /// Nothing came in time.
+    /// The exchange timed out.
     Timeout,
-    /// The other side ended the connection before its answer was whole.
+    /// The peer closed the connection before the response was complete.
     Closed,
-    /// The other side reset the connection.
+    /// The peer reset the connection or stream.
     Reset,
-    /// The answer is none that a proxy could pass on.
+    /// The response is malformed.
     BadAnswer,
-    /// The connection or its stream broke in another way.
+    /// Any other connection or stream error.
     Broken,
 }
 
 impl FailureKind {
-    /// As the JSON has it.
+    /// The name used in the JSON report.
     pub fn label(self) -> &'static str {
         match self {
             FailureKind::Refused => "refused",
@@ -52,8 +52,8 @@ impl FailureKind {
         }
     }
 
-    /// Whether there was no connection: the next attempt waits a little.
-    pub(super) fn is_of_connecting(self) -> bool {
+    /// Whether no connection was established, in which case the next attempt is delayed.
+    pub(super) fn is_connect_failure(self) -> bool {
         use FailureKind as Kind;
         matches!(
             self,
@@ -62,23 +62,23 @@ impl FailureKind {
     }
 }
 
-/// One failure.
+/// A failed exchange.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// Its kind.
+    /// The kind of failure.
     pub kind: FailureKind,
-    /// What happened, for people.
+    /// A human-readable description.
     pub what: String,
 }
 
 impl Failure {
     pub(super) fn new(kind: FailureKind, what: impl fmt::Display) -> Failure {
-        // Some of the text may come from the other side.
+        // The text may include data from the peer.
         let what = masked(&what.to_string());
         Failure { kind, what }
     }
 
-    /// No connection came about.
+    /// Classifies an error from `connect`.
     pub(super) fn connecting(error: &io::Error) -> Failure {
         let kind = match error.kind() {
             io::ErrorKind::ConnectionRefused => FailureKind::Refused,
@@ -94,7 +94,7 @@ impl Failure {
     }
 }
 
-/// Of a connection that was there.
+/// Classifies an error on an established connection.
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Failure {
         match error.kind() {
@@ -108,14 +108,16 @@ impl From<io::Error> for Failure {
 
 impl From<HandshakeFault> for Failure {
     fn from(fault: HandshakeFault) -> Failure {
-        let remedy = match fault {
+        let hint = match fault {
             HandshakeFault::Untrusted(_) => {
                 "; specify its CA with `--ca`, or skip verification with `--insecure`"
             }
-            HandshakeFault::Protocol(_) => "; for a plaintext server, use `http://` or omit `--tls`",
+            HandshakeFault::Protocol(_) => {
+                "; for a plaintext server, use `http://` or omit `--tls`"
+            }
             _ => "",
         };
-        Failure::new(FailureKind::Tls, format!("{fault}{remedy}"))
+        Failure::new(FailureKind::Tls, format!("{fault}{hint}"))
     }
 }
 
@@ -134,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_label_is_the_name_in_the_json() {
+    fn label_matches_the_json_name() {
         use FailureKind as Kind;
         for kind in [
             Kind::Refused,
@@ -153,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_other_side_says_does_not_control_the_terminal() {
+    fn peer_text_cannot_control_the_terminal() {
         let failure = Failure::new(FailureKind::Broken, "a\x1b[2J\nb\u{202e}");
         assert_eq!(failure.what, "a?[2J?b?");
     }

@@ -1,7 +1,7 @@
-//! The other end of bulk and echo: takes, sends or sends back what comes, and counts.
+//! The server side of the bulk and echo benchmarks.
 //!
-//! From the first byte to the end of the last connection is one run, which is reported; then the next
-//! may begin. Connections that carry nothing, as health checks open them, make no run.
+//! A run lasts from the first byte until the last connection closes, and each run gets its own
+//! report. Connections without data, such as health checks, do not start a run.
 
 use std::future::pending;
 use std::io;
@@ -21,78 +21,81 @@ use crate::admin::humanize;
 use crate::base::time;
 use crate::net::tls::Terminator;
 
-/// Rest after a failed accept.
+/// Delay after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// A peer that went without an end, as one whose network fails does, is not waited for any longer.
-const GONE_AFTER: Duration = Duration::from_secs(20);
-/// TLS must be there within this.
+/// Time after which a peer that vanished without closing is disconnected.
+const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(20);
+/// Time allowed for the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What becomes of connections.
+/// What the server does with each connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// Everything is taken.
+    /// Discards all data.
     Sink,
-    /// Everything comes back.
+    /// Echoes all data.
     Answer,
-    /// As much is sent as is taken.
+    /// Sends data as fast as the client reads it.
     Source,
 }
 
-/// A listening end.
-pub struct Listening {
+/// A benchmark server.
+pub struct Server {
     listener: TcpListener,
     role: Role,
-    /// Bytes of a piece.
+    /// Size of each read or write, in bytes.
     size: usize,
     threads: usize,
     tls: Option<Terminator>,
 }
 
-/// What a run has carried so far.
+/// The counters of the current run.
 #[derive(Debug, Default)]
 struct Counts {
     sent: AtomicU64,
     received: AtomicU64,
-    /// Connections that carried anything.
+    /// Connections that transferred any data.
     connections: AtomicU64,
-    /// When the first byte was carried.
-    begun: OnceLock<Instant>,
-    /// Until the last one was, microseconds.
-    lasted: AtomicU64,
+    /// When the first byte was transferred.
+    first_byte: OnceLock<Instant>,
+    /// Microseconds from the first byte to the latest one.
+    elapsed_us: AtomicU64,
 }
 
-impl Listening {
-    /// Listens on `address`; connections are in the clear without `tls`.
+impl Server {
+    /// Listens on `address`, in plaintext unless `tls` is set.
     ///
     /// # Errors
-    /// The address is in use, or is none of this machine.
+    /// The address cannot be bound.
     pub async fn bind(
         address: SocketAddr,
         role: Role,
         size: usize,
         threads: usize,
         tls: Option<Terminator>,
-    ) -> io::Result<Listening> {
+    ) -> io::Result<Server> {
         let listener = TcpListener::bind(address).await?;
-        // Accepted sockets inherit them. Small answers must not wait for acknowledgements.
+        // Accepted sockets inherit these options. Nagle's algorithm must not delay small replies.
         let options = SockRef::from(&listener);
         options.set_tcp_nodelay(true)?;
-        let probes = TcpKeepalive::new().with_time(GONE_AFTER / 4).with_interval(GONE_AFTER / 4);
+        let probes = TcpKeepalive::new()
+            .with_time(DEAD_PEER_TIMEOUT / 4)
+            .with_interval(DEAD_PEER_TIMEOUT / 4);
         options.set_tcp_keepalive(&probes)?;
-        options.set_tcp_user_timeout(Some(GONE_AFTER))?;
-        Ok(Listening { listener, role, size, threads, tls })
+        options.set_tcp_user_timeout(Some(DEAD_PEER_TIMEOUT))?;
+        Ok(Server { listener, role, size, threads, tls })
     }
 
-    /// Where it listens.
+    /// The bound address.
     ///
     /// # Errors
-    /// The system does not say.
+    /// `getsockname` fails.
     pub fn address(&self) -> io::Result<SocketAddr> {
         self.listener.local_addr()
     }
 
-    /// One run, cut short by `stopped`; `None`: nothing came. `show` is told now and then how it goes.
+    /// Serves one run, or until `stopped` resolves, and calls `show` periodically with the
+    /// progress. Returns `None` if no data was transferred.
     pub async fn run(
         self: &Arc<Self>,
         stopped: impl Future<Output = ()>,
@@ -113,7 +116,7 @@ impl Listening {
                 biased;
                 () = &mut stopped => break,
                 _ = served => {
-                    if connections.is_empty() && counts.begun.get().is_some() {
+                    if connections.is_empty() && counts.first_byte.get().is_some() {
                         break;
                     }
                 }
@@ -130,7 +133,7 @@ impl Listening {
             }
         }
         connections.shutdown().await;
-        counts.begun.get()?;
+        counts.first_byte.get()?;
         let connections = counts.connections.load(Ordering::Relaxed);
         let report = Report {
             work: if self.role == Role::Source { "source" } else { "sink" },
@@ -142,11 +145,11 @@ impl Listening {
             received_bytes: counts.received.load(Ordering::Relaxed),
             ..Report::default()
         };
-        Some(report.over(Duration::from_micros(counts.lasted.load(Ordering::Relaxed))))
+        Some(report.over(Duration::from_micros(counts.elapsed_us.load(Ordering::Relaxed))))
     }
 
     async fn serve(&self, stream: TcpStream, counts: &Counts) {
-        // The other side sees what fails here, and counts it.
+        // The client sees and counts any errors.
         let _ = match &self.tls {
             None => self.carry(stream, counts).await,
             Some(tls) => {
@@ -160,19 +163,19 @@ impl Listening {
     }
 
     async fn carry(&self, mut stream: impl Stream, counts: &Counts) -> io::Result<()> {
-        let mut room = vec![0; self.size];
+        let mut buffer = vec![0; self.size];
         let mut carried = false;
         loop {
             let length = match self.role {
-                Role::Source => stream.write(&room).await?,
-                Role::Sink | Role::Answer => stream.read(&mut room).await?,
+                Role::Source => stream.write(&buffer).await?,
+                Role::Sink | Role::Answer => stream.read(&mut buffer).await?,
             };
             if length == 0 {
                 return stream.shutdown().await;
             }
-            let begun = *counts.begun.get_or_init(time::now);
-            let lasted = time::now().saturating_duration_since(begun).as_micros() as u64;
-            counts.lasted.fetch_max(lasted, Ordering::Relaxed);
+            let first_byte = *counts.first_byte.get_or_init(time::now);
+            let elapsed_us = time::now().saturating_duration_since(first_byte).as_micros() as u64;
+            counts.elapsed_us.fetch_max(elapsed_us, Ordering::Relaxed);
             if !carried {
                 carried = true;
                 counts.connections.fetch_add(1, Ordering::Relaxed);
@@ -181,7 +184,7 @@ impl Listening {
                 counts.received.fetch_add(length as u64, Ordering::Relaxed);
             }
             if self.role == Role::Answer {
-                stream.write_all(&room[..length]).await?;
+                stream.write_all(&buffer[..length]).await?;
                 stream.flush().await?;
             }
             if self.role != Role::Sink {
@@ -192,9 +195,9 @@ impl Listening {
 }
 
 impl Counts {
-    /// How it goes; `None`: nothing came yet.
+    /// The progress line, or `None` before the first byte.
     fn line(&self, now: Instant) -> Option<String> {
-        let seconds = now.saturating_duration_since(*self.begun.get()?).as_secs_f64();
+        let seconds = now.saturating_duration_since(*self.first_byte.get()?).as_secs_f64();
         let read = |count: &AtomicU64| count.load(Ordering::Relaxed);
         let bytes = humanize::bytes(read(&self.sent) + read(&self.received));
         Some(format!("{seconds:.1} s, {} connections, {bytes}", read(&self.connections)))
@@ -206,16 +209,16 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_rate_is_over_the_time_in_which_something_came() {
+    async fn duration_excludes_idle_time_after_the_last_byte() {
         let any = SocketAddr::from(([127, 0, 0, 1], 0));
-        let end = Arc::new(Listening::bind(any, Role::Answer, 100, 1, None).await.unwrap());
-        let began = time::now();
+        let end = Arc::new(Server::bind(any, Role::Answer, 100, 1, None).await.unwrap());
+        let started = time::now();
         let mut stream = TcpStream::connect(end.address().unwrap()).await.unwrap();
         let client = async {
             stream.write_all(b"hello").await.unwrap();
             stream.read_exact(&mut [0; 5]).await.unwrap();
-            let answered = time::now() - began;
-            // As a peer that vanished, and is given up much later.
+            let answered = time::now() - started;
+            // Simulate a peer that vanishes and is disconnected much later.
             tokio::time::sleep(Duration::from_millis(50)).await;
             drop(stream);
             answered

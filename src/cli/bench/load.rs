@@ -1,4 +1,4 @@
-//! One thread of load: its connections, each a task that exchanges until the run is over.
+//! One load thread. Each of its connections is a task that repeats the exchange until the run ends.
 
 use std::io;
 use std::sync::Arc;
@@ -14,56 +14,56 @@ use super::exchange::Exchange;
 use super::failure::{Failure, FailureKind};
 use super::pace::Pace;
 use super::schedule::Schedule;
-use super::stats::{Tally, Window};
+use super::stats::{Stats, Window};
 use super::timeout::Timeout;
 use crate::base::time;
 use crate::net::PreciseTimer;
 
-/// Connections that a thread opens at the same time before the start: more might overflow the
-/// server's queue.
-const OPENING: usize = 64;
-/// Before the next attempt where no connection came about.
-const RETRY: Duration = Duration::from_millis(20);
+/// Maximum number of concurrent connects per thread during setup. More could overflow the server's
+/// accept queue.
+const MAX_CONCURRENT_CONNECTS: usize = 64;
+/// Delay after a failed connect.
+const RECONNECT_DELAY: Duration = Duration::from_millis(20);
 
-/// How far the run is.
+/// The phase of a run.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Phase {
-    /// Connections are opened.
+    /// Connections are being opened.
     Opening,
-    /// Exchanges begin at this moment.
+    /// Exchanges start at this instant.
     Running(Instant),
-    /// Everything ends, whether it is done or not.
+    /// All exchanges stop, finished or not.
     Stopped,
 }
 
-/// What a thread is to do.
+/// The work assigned to one thread.
 pub(super) struct Load {
     pub(super) thread: usize,
     pub(super) threads: usize,
-    /// Exchanges a second of all threads.
+    /// Exchanges per second across all threads.
     pub(super) rate: Option<f64>,
     pub(super) warmup: Duration,
     pub(super) duration: Duration,
     pub(super) timeout: Duration,
-    /// Read while the run goes on.
-    pub(super) tally: Arc<Mutex<Tally>>,
+    /// Shared with the progress display.
+    pub(super) stats: Arc<Mutex<Stats>>,
     pub(super) phase: watch::Receiver<Phase>,
-    /// Told how many connections there are, or why there is none.
+    /// Receives the number of opened connections, or the error if none could be opened.
     pub(super) opened: mpsc::UnboundedSender<Result<usize, Failure>>,
 }
 
 impl Load {
-    /// Runs to the end, `streams` exchanges at a time on each connection.
+    /// Runs to completion, with `streams` concurrent exchanges per connection.
     ///
     /// # Errors
-    /// The system has no descriptors left for a runtime.
+    /// The runtime or its timer cannot be created.
     pub(super) fn run<E: Exchange>(mut self, exchanges: Vec<E>, streams: usize) -> io::Result<()> {
         let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
         let pace = runtime.block_on(self.exchange_all(exchanges, streams))?;
         let now = time::now();
-        let mut tally = self.tally.lock();
+        let mut stats = self.stats.lock();
         if let Some(pace) = pace.and_then(Arc::into_inner) {
-            pace.missed(now).for_each(|moment| tally.unsent(moment, now));
+            pace.missed(now).for_each(|due| stats.unsent(due, now));
         }
         Ok(())
     }
@@ -83,9 +83,9 @@ impl Load {
         let Ok(Phase::Running(start)) = running.map(|phase| *phase) else { return Ok(None) };
         let (from, to) = (start + self.warmup, start + self.warmup + self.duration);
         let planned = self.rate.is_some();
-        self.tally.lock().window = Some(Window { from, to, planned });
+        self.stats.lock().window = Some(Window { from, to, planned });
         let pace = Arc::new(match self.rate {
-            None => Pace::Saturating,
+            None => Pace::ClosedLoop,
             Some(rate) => {
                 let schedule = Schedule::new(rate, self.thread, self.threads, to - start);
                 Pace::planned(start, schedule, PreciseTimer::new()?)
@@ -96,39 +96,39 @@ impl Load {
             let lane = Lane {
                 exchange,
                 pace: Arc::clone(&pace),
-                tally: Arc::clone(&self.tally),
+                stats: Arc::clone(&self.stats),
                 timeout: Timeout::new(self.timeout),
             };
             tasks.spawn(lane.run(connection));
         }
-        // Planned exchanges are not given up because others before them were slow.
-        let patience = if planned { self.timeout } else { Duration::ZERO };
+        // Let scheduled exchanges finish even if earlier ones delayed them.
+        let grace = if planned { self.timeout } else { Duration::ZERO };
         tokio::select! {
             biased;
             _ = self.phase.wait_for(|phase| matches!(phase, Phase::Stopped)) => {}
-            () = tokio::time::sleep_until((to + patience).into()) => {}
+            () = tokio::time::sleep_until((to + grace).into()) => {}
             () = async { while tasks.join_next().await.is_some() {} } => {}
         }
-        // Each that is left counts what it was at. To close thousands of connections takes a while, in
-        // which nobody waits for an answer.
-        if let Some(window) = &mut self.tally.lock().window {
+        // Aborted tasks record their in-flight exchange. Close the window first, because closing
+        // thousands of connections takes time that must not count as latency.
+        if let Some(window) = &mut self.stats.lock().window {
             window.to = window.to.min(time::now());
         }
         tasks.shutdown().await;
         Ok(Some(pace))
     }
 
-    /// Opens all connections before the start, so that it is not they that are timed, or one to see whether
-    /// the server is there; `None`: the run was stopped meanwhile.
+    /// Opens all connections in advance, so that connecting is not timed. Without reuse, opens one
+    /// as a reachability check. Returns `None` if the run was stopped.
     async fn open<E: Exchange>(&mut self, lanes: &[Arc<E>]) -> Option<Vec<Option<E::Connection>>> {
         let limit = self.timeout;
-        let tried = if E::KEEPS { lanes.len() } else { 1 };
+        let tried = if E::REUSES_CONNECTIONS { lanes.len() } else { 1 };
         let opening = stream::iter(lanes.iter().take(tried).cloned())
             .map(|exchange| async move {
                 let connection = tokio::time::timeout(limit, exchange.open()).await;
-                connection.unwrap_or_else(|_| Err(too_late(limit)))
+                connection.unwrap_or_else(|_| Err(timed_out(limit)))
             })
-            .buffered(OPENING)
+            .buffered(MAX_CONCURRENT_CONNECTS)
             .collect::<Vec<_>>();
         let opened = tokio::select! {
             opened = opening => opened,
@@ -136,10 +136,10 @@ impl Load {
         };
         let count = opened.iter().filter(|connection| connection.is_ok()).count();
         let failure = opened.iter().find_map(|connection| connection.as_ref().err().cloned());
-        // Fails only when the run is over already.
+        // Fails only if the run has already ended.
         let _ = self.opened.send(match failure {
             Some(failure) if count == 0 => Err(failure),
-            _ if E::KEEPS => Ok(count),
+            _ if E::REUSES_CONNECTIONS => Ok(count),
             _ => Ok(lanes.len()),
         });
         let mut connections: Vec<_> = opened.into_iter().map(Result::ok).collect();
@@ -148,62 +148,62 @@ impl Load {
     }
 }
 
-fn too_late(limit: Duration) -> Failure {
+fn timed_out(limit: Duration) -> Failure {
     Failure::new(FailureKind::Timeout, format!("timed out after {limit:?}"))
 }
 
-/// One after the other.
+/// Runs exchanges sequentially on one connection or HTTP/2 stream slot.
 struct Lane<E> {
     exchange: Arc<E>,
     pace: Arc<Pace>,
-    tally: Arc<Mutex<Tally>>,
+    stats: Arc<Mutex<Stats>>,
     timeout: Timeout,
 }
 
 impl<E: Exchange> Lane<E> {
     async fn run(mut self, mut connection: Option<E::Connection>) {
         let mut now = time::now();
-        while let Some(began) = self.pace.next(now).await {
-            let sent = if matches!(*self.pace, Pace::Saturating) { now } else { time::now() };
-            let unanswered = Unanswered { began, tally: Some(&self.tally) };
+        while let Some(started) = self.pace.next(now).await {
+            let sent = if matches!(*self.pace, Pace::ClosedLoop) { now } else { time::now() };
+            let unanswered = InFlight { started, stats: Some(&self.stats) };
             let done = self.timeout.within(sent, self.exchange.exchange(&mut connection)).await;
             now = time::now();
-            unanswered.answered();
+            unanswered.finish();
             let failure = match done {
                 Some(Ok(done)) => {
-                    self.tally.lock().completed(began, now, &done);
+                    self.stats.lock().completed(started, now, &done);
                     continue;
                 }
                 Some(Err(failure)) => failure,
-                None => too_late(self.timeout.limit()),
+                None => timed_out(self.timeout.limit()),
             };
             connection = None;
-            let pause = failure.kind.is_of_connecting();
-            self.tally.lock().failed(began, now, failure);
+            let pause = failure.kind.is_connect_failure();
+            self.stats.lock().failed(started, now, failure);
             if pause {
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RECONNECT_DELAY).await;
                 now = time::now();
             }
         }
     }
 }
 
-/// Counts an exchange that the end of the run cuts.
-struct Unanswered<'a> {
-    began: Instant,
-    tally: Option<&'a Mutex<Tally>>,
+/// A guard that records an exchange as unfinished if its task is aborted.
+struct InFlight<'a> {
+    started: Instant,
+    stats: Option<&'a Mutex<Stats>>,
 }
 
-impl Unanswered<'_> {
-    fn answered(mut self) {
-        self.tally = None;
+impl InFlight<'_> {
+    fn finish(mut self) {
+        self.stats = None;
     }
 }
 
-impl Drop for Unanswered<'_> {
+impl Drop for InFlight<'_> {
     fn drop(&mut self) {
-        if let Some(tally) = self.tally {
-            tally.lock().unanswered(self.began, time::now());
+        if let Some(stats) = self.stats {
+            stats.lock().unanswered(self.started, time::now());
         }
     }
 }

@@ -1,13 +1,13 @@
-//! `tidegate bench`: finds out what a path can carry, and how long it takes.
+//! `tidegate bench`: measures throughput and latency.
 //!
 //! ```text
 //!   plan ─▶ Load, one per thread ─▶ Lane, one per connection ─▶ Exchange: HTTP, echo, connect, bulk
-//!             │                       └─ Pace: at once, or at the moments of a Schedule
-//!             └─ Tally: counts and percentiles ── summed ─▶ Report ─▶ table or JSON
+//!             │                       └─ Pace: closed loop, or open loop on a Schedule
+//!             └─ Stats: counts and percentiles ── summed ─▶ Report ─▶ table or JSON
 //! ```
 //!
-//! Threads share nothing, so that this program is not what is measured. The other end of echo and bulk
-//! is [`listen`].
+//! Threads share no state, so that the load generator does not become the bottleneck. [`listen`]
+//! provides the server for the echo and bulk benchmarks.
 
 pub(super) mod command;
 mod connector;
@@ -21,8 +21,8 @@ mod progress;
 mod report;
 mod request;
 mod schedule;
-mod table;
 mod stats;
+mod table;
 mod timeout;
 
 use std::io;
@@ -44,36 +44,36 @@ use self::connector::Connector;
 use self::exchange::{Download, Echo, Exchange, Http1, Http2, Open, Upload};
 use self::load::{Load, Phase};
 use self::report::Measured;
-use self::stats::Tally;
+use self::stats::Stats;
 use crate::admin::process::Process;
 use crate::base::{Endpoint, time};
 
-/// Between two looks at the counts.
+/// Interval between progress updates.
 const TICK: Duration = Duration::from_millis(100);
 
-/// Why there is no report.
+/// An error that prevents a report.
 #[derive(Debug, thiserror::Error)]
 pub enum BenchError {
-    /// No connection came about.
-    #[error("cannot benchmark {to}: {}{}", .failure.what, remedy(.failure.kind))]
+    /// No connection could be established.
+    #[error("cannot benchmark {to}: {}{}", .failure.what, hint(.failure.kind))]
     Unreachable {
-        /// What was to be measured.
+        /// The target.
         to: Endpoint,
         /// Why the first attempt failed.
         failure: Failure,
     },
-    /// It was stopped before it began.
+    /// The run was interrupted before it started.
     #[error("interrupted before the first connection")]
     Stopped,
-    /// The request cannot be sent by HTTP/2.
+    /// The request is not valid in HTTP/2.
     #[error("cannot build the HTTP/2 request: {0}")]
     Request(#[from] http::Error),
-    /// The system refuses threads or descriptors.
+    /// A thread or file descriptor could not be created.
     #[error("cannot start: {0}")]
     System(#[from] io::Error),
 }
 
-fn remedy(kind: FailureKind) -> &'static str {
+fn hint(kind: FailureKind) -> &'static str {
     match kind {
         FailureKind::Refused => "; is anything listening there?",
         FailureKind::NoResources => "; raise `ulimit -n`, or lower `--connections`",
@@ -81,11 +81,11 @@ fn remedy(kind: FailureKind) -> &'static str {
     }
 }
 
-/// Runs until the plan is done, or until `stopped`, and reports what there is; `show` is told now and
-/// then how far it is.
+/// Runs the benchmark until it completes or `stopped` resolves. Calls `show` periodically with the
+/// progress.
 ///
 /// # Errors
-/// There is nothing to report.
+/// The run could not start.
 pub async fn run(
     plan: &BenchPlan,
     stopped: impl Future<Output = ()>,
@@ -103,7 +103,7 @@ pub async fn run(
 /// The threads of a run.
 struct Threads {
     handles: Vec<JoinHandle<io::Result<()>>>,
-    tallies: Vec<Arc<Mutex<Tally>>>,
+    thread_stats: Vec<Arc<Mutex<Stats>>>,
     phase: watch::Sender<Phase>,
     opened: mpsc::UnboundedReceiver<Result<usize, Failure>>,
 }
@@ -121,31 +121,35 @@ impl Threads {
         let connector = Arc::new(connector.map_err(unreachable)?);
         let (phase, _) = watch::channel(Phase::Opening);
         let (sender, opened) = mpsc::unbounded_channel();
-        let mut threads = Threads { handles: Vec::new(), tallies: Vec::new(), phase, opened };
-        let whole = plan.rate.is_some();
+        let mut threads = Threads { handles: Vec::new(), thread_stats: Vec::new(), phase, opened };
+        let exact = plan.rate.is_some();
         match &plan.work {
             Work::Send { size } => {
-                let make = || Upload::new(Arc::clone(&connector), *size, whole);
+                let make = || Upload::new(Arc::clone(&connector), *size, exact);
                 threads.spawn(plan, &sender, make, 1)?;
             }
             Work::Receive { size } => {
-                let make = || Download::new(Arc::clone(&connector), *size, whole);
+                let make = || Download::new(Arc::clone(&connector), *size, exact);
                 threads.spawn(plan, &sender, make, 1)?;
             }
             Work::Connect { .. } => {
                 threads.spawn(plan, &sender, || Open(Arc::clone(&connector)), 1)?;
             }
-            Work::Echo { size, keep } => {
-                let make = || Echo { connector: Arc::clone(&connector), size: *size, keep: *keep };
+            Work::Echo { size, keep_alive } => {
+                let make = || Echo {
+                    connector: Arc::clone(&connector),
+                    size: *size,
+                    keep_alive: *keep_alive,
+                };
                 threads.spawn(plan, &sender, make, 1)?;
             }
-            Work::Http { request, keep, streams: None } => {
-                let text: Arc<[u8]> = request.http1(*keep).into();
+            Work::Http { request, keep_alive, streams: None } => {
+                let text: Arc<[u8]> = request.http1(*keep_alive).into();
                 let make = || Http1 {
                     connector: Arc::clone(&connector),
                     method: request.method.to_string(),
                     text: Arc::clone(&text),
-                    keep: *keep,
+                    keep_alive: *keep_alive,
                 };
                 threads.spawn(plan, &sender, make, 1)?;
             }
@@ -168,8 +172,8 @@ impl Threads {
         streams: usize,
     ) -> io::Result<()> {
         for thread in 0..plan.threads {
-            let tally = Arc::new(Mutex::new(Tally::new()));
-            self.tallies.push(Arc::clone(&tally));
+            let stats = Arc::new(Mutex::new(Stats::new()));
+            self.thread_stats.push(Arc::clone(&stats));
             let load = Load {
                 thread,
                 threads: plan.threads,
@@ -177,7 +181,7 @@ impl Threads {
                 warmup: plan.warmup,
                 duration: plan.duration,
                 timeout: plan.timeout,
-                tally,
+                stats,
                 phase: self.phase.subscribe(),
                 opened: opened.clone(),
             };
@@ -218,11 +222,11 @@ impl Threads {
         }
         let end = time::now();
         let cpu = cpu().zip(cpu_before).map(|(after, before)| after - before);
-        let tally = self.end()?;
-        Ok(Measured { plan, tally, start, end, cpu }.report())
+        let stats = self.end()?;
+        Ok(Measured { plan, stats, start, end, cpu }.report())
     }
 
-    /// Waits until all threads have their connections.
+    /// Waits until every thread has opened its connections.
     async fn opened(&mut self, plan: &BenchPlan) -> Result<(), BenchError> {
         let mut failure = None;
         let mut count = 0;
@@ -243,22 +247,22 @@ impl Threads {
 
     fn progress(&self, plan: &BenchPlan, start: Instant) -> Progress {
         let mut progress = Progress::new(plan, time::now() - start);
-        for tally in &self.tallies {
-            progress.add(&tally.lock());
+        for stats in &self.thread_stats {
+            progress.add(&stats.lock());
         }
         progress
     }
 
-    /// Ends what still runs, and sums up.
-    fn end(self) -> io::Result<Tally> {
+    /// Stops all threads and merges their statistics.
+    fn end(self) -> io::Result<Stats> {
         self.phase.send_replace(Phase::Stopped);
-        let mut sum = Tally::new();
-        for (handle, tally) in self.handles.into_iter().zip(&self.tallies) {
+        let mut sum = Stats::new();
+        for (handle, stats) in self.handles.into_iter().zip(&self.thread_stats) {
             match handle.join() {
                 Ok(done) => done?,
                 Err(panic) => std::panic::resume_unwind(panic),
             }
-            sum.add(tally.lock().clone());
+            sum.add(stats.lock().clone());
         }
         sum.settle();
         Ok(sum)

@@ -1,4 +1,4 @@
-//! When the next exchange begins.
+//! Decides when the next exchange starts.
 
 use std::time::{Duration, Instant};
 
@@ -8,19 +8,19 @@ use super::schedule::Schedule;
 use crate::base::time;
 use crate::net::PreciseTimer;
 
-/// Asked by every connection of a thread before each exchange.
+/// The pacing shared by all connections of a thread.
 #[derive(Debug)]
 pub(super) enum Pace {
-    /// At once, until the run is over.
-    Saturating,
-    /// At planned moments, each by the first connection that is free. Who waits for the next one has
-    /// the lock, the others stand in line.
-    Planned(Mutex<Moments>),
+    /// Closed loop: each exchange starts as soon as the previous one ends.
+    ClosedLoop,
+    /// Open loop: the first free connection takes each scheduled start. It holds the lock while it
+    /// waits, and the others queue behind it.
+    Scheduled(Mutex<OpenLoop>),
 }
 
-/// The planned moments of a thread that nobody has taken yet.
+/// The remaining scheduled starts of a thread.
 #[derive(Debug)]
-pub(super) struct Moments {
+pub(super) struct OpenLoop {
     start: Instant,
     schedule: Schedule,
     timer: PreciseTimer,
@@ -28,32 +28,32 @@ pub(super) struct Moments {
 
 impl Pace {
     pub(super) fn planned(start: Instant, schedule: Schedule, timer: PreciseTimer) -> Pace {
-        Pace::Planned(Mutex::new(Moments { start, schedule, timer }))
+        Pace::Scheduled(Mutex::new(OpenLoop { start, schedule, timer }))
     }
 
-    /// Waits for the next exchange, and returns the moment from which it is timed; `None`: that was
-    /// the last one. `now` is when the connection became free.
+    /// Waits for the next start and returns the instant from which to measure latency, or `None`
+    /// after the last one. `now` is when the connection became free.
     pub(super) async fn next(&self, now: Instant) -> Option<Instant> {
-        let Pace::Planned(moments) = self else { return Some(now) };
-        let mut moments = moments.lock().await;
-        let Moments { start, schedule, timer } = &mut *moments;
-        let moment = *start + schedule.next()?;
-        let ahead = moment.saturating_duration_since(time::now());
+        let Pace::Scheduled(open_loop) = self else { return Some(now) };
+        let mut open_loop = open_loop.lock().await;
+        let OpenLoop { start, schedule, timer } = &mut *open_loop;
+        let due = *start + schedule.next()?;
+        let ahead = due.saturating_duration_since(time::now());
         if ahead > Duration::ZERO && timer.sleep(ahead).await.is_err() {
-            // The system has no such timer left: a little late is better than not at all.
-            tokio::time::sleep_until(moment.into()).await;
+            // Fall back to the runtime's coarser timer.
+            tokio::time::sleep_until(due.into()).await;
         }
-        Some(moment)
+        Some(due)
     }
 
-    /// The moments until `now` that no connection was free for.
+    /// The scheduled starts before `now` for which no connection was free.
     pub(super) fn missed(self, now: Instant) -> impl Iterator<Item = Instant> {
-        let moments = match self {
-            Pace::Saturating => None,
-            Pace::Planned(moments) => Some(moments.into_inner()),
+        let open_loop = match self {
+            Pace::ClosedLoop => None,
+            Pace::Scheduled(open_loop) => Some(open_loop.into_inner()),
         };
-        moments.into_iter().flat_map(move |Moments { start, schedule, .. }| {
-            schedule.map(move |moment| start + moment).take_while(move |moment| *moment < now)
+        open_loop.into_iter().flat_map(move |OpenLoop { start, schedule, .. }| {
+            schedule.map(move |due| start + due).take_while(move |due| *due < now)
         })
     }
 }

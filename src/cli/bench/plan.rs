@@ -1,4 +1,4 @@
-//! What a run is asked to do, and whether it can be.
+//! The parameters of a benchmark run, and their validation.
 
 use std::time::Duration;
 
@@ -6,83 +6,83 @@ use super::request::Request;
 use crate::base::Endpoint;
 use crate::net::tls::OriginatePlan;
 
-/// Most connections of one run: a client has some 64,000 ports towards one address.
-pub const MOST_CONNECTIONS: usize = 64_000;
-/// Most bytes of a request, an answer or a piece of bulk.
-pub const MOST_SIZE: u64 = 64 << 20;
-/// Descriptors that are not connections.
-const OTHER_FILES: u64 = 64;
+/// Maximum number of connections. A client has about 64,000 ports per destination address.
+pub const MAX_CONNECTIONS: usize = 64_000;
+/// Maximum size of a request body, echo message or bulk chunk.
+pub const MAX_SIZE: u64 = 64 << 20;
+/// File descriptors reserved for purposes other than connections.
+const RESERVED_DESCRIPTORS: u64 = 64;
 
-/// A run.
+/// The parameters of a run.
 #[derive(Clone, Debug)]
 pub struct BenchPlan {
-    /// What is measured.
+    /// The target.
     pub to: Endpoint,
-    /// `None`: in the clear.
+    /// TLS settings, or `None` for plaintext.
     pub tls: Option<BenchTls>,
-    /// What is repeated.
+    /// The operation to repeat.
     pub work: Work,
-    /// At the same time.
+    /// Number of concurrent connections.
     pub connections: usize,
-    /// Of this command.
+    /// Number of load threads.
     pub threads: usize,
-    /// Exchanges a second over all connections; `None`: each connection goes on as soon as it can.
+    /// Total exchanges per second, or `None` to run as fast as possible.
     pub rate: Option<f64>,
-    /// Before anything counts.
+    /// Time before measurement starts.
     pub warmup: Duration,
-    /// That counts.
+    /// Length of the measurement.
     pub duration: Duration,
     /// An exchange that takes longer has failed.
     pub timeout: Duration,
 }
 
-/// TLS towards what is measured.
+/// TLS settings for connections to the target.
 #[derive(Clone, Debug)]
 pub struct BenchTls {
-    /// What the server must prove, and what it is shown.
+    /// Server verification and the client certificate.
     pub plan: OriginatePlan,
-    /// Resume sessions; otherwise every handshake is a full one.
+    /// Resume sessions instead of performing full handshakes.
     pub resume: bool,
 }
 
-/// What is repeated.
+/// The operation that a run repeats.
 #[derive(Clone, Debug)]
 pub enum Work {
-    /// Pieces of so many bytes are sent.
+    /// Sends bulk data.
     Send {
-        /// Bytes.
+        /// Bytes per write.
         size: usize,
     },
-    /// Pieces of so many bytes are received.
+    /// Receives bulk data.
     Receive {
-        /// Bytes.
+        /// Bytes per read.
         size: usize,
     },
-    /// Connections are opened and closed.
+    /// Opens and closes connections.
     Connect {
-        /// By a reset.
+        /// Close with a TCP reset.
         reset: bool,
     },
-    /// So many bytes are sent, and come back.
+    /// Sends a message and reads it back.
     Echo {
-        /// Bytes.
+        /// Bytes per message.
         size: usize,
-        /// On the same connection each time.
-        keep: bool,
+        /// Reuse connections.
+        keep_alive: bool,
     },
-    /// Requests of HTTP.
+    /// Sends HTTP requests.
     Http {
-        /// What is asked.
+        /// The request to send.
         request: Box<Request>,
-        /// On the same connection each time.
-        keep: bool,
-        /// By HTTP/2, so many at a time on each connection.
+        /// Reuse connections.
+        keep_alive: bool,
+        /// Concurrent HTTP/2 streams per connection, or `None` for HTTP/1.1.
         streams: Option<usize>,
     },
 }
 
 impl Work {
-    /// Its name in the JSON, which is that of the command.
+    /// The name in the JSON report, which matches the subcommand.
     pub(super) fn label(&self) -> &'static str {
         match self {
             Work::Send { .. } => "source",
@@ -93,13 +93,13 @@ impl Work {
         }
     }
 
-    /// Whether only bytes matter.
+    /// Whether only throughput is reported, without latency.
     pub(super) fn is_bulk(&self) -> bool {
-        self.piece().is_some()
+        self.chunk_size().is_some()
     }
 
-    /// Bytes of a piece of bulk.
-    pub(super) fn piece(&self) -> Option<usize> {
+    /// The chunk size of a bulk transfer.
+    pub(super) fn chunk_size(&self) -> Option<usize> {
         match self {
             Work::Send { size } | Work::Receive { size } => Some(*size),
             _ => None,
@@ -108,15 +108,15 @@ impl Work {
 }
 
 impl BenchPlan {
-    /// Why it cannot be done by a process that may have so many open `files`.
-    pub fn fault(&self, files: u64) -> Option<String> {
-        let needed = self.connections as u64 + OTHER_FILES;
+    /// Returns why the plan cannot run, given a limit of `files` file descriptors.
+    pub fn validation_error(&self, files: u64) -> Option<String> {
+        let needed = self.connections as u64 + RESERVED_DESCRIPTORS;
         if needed > files {
             return Some(format!(
                 "{} connections need {needed} file descriptors, but the limit is {files}; \
                  raise `ulimit -Hn` or use `--connections {}`",
                 self.connections,
-                files.saturating_sub(OTHER_FILES)
+                files.saturating_sub(RESERVED_DESCRIPTORS)
             ));
         }
         if self.threads > self.connections {
@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_cannot_be_is_refused_with_what_can() {
+    fn impossible_plan_is_rejected_with_a_fix() {
         let plan = BenchPlan {
             to: "127.0.0.1:80".parse().unwrap(),
             tls: None,
@@ -154,12 +154,13 @@ mod tests {
             duration: Duration::from_secs(2),
             timeout: Duration::from_secs(1),
         };
-        assert_eq!(plan.fault(1064), None);
-        let few = plan.fault(1024).unwrap();
+        assert_eq!(plan.validation_error(1064), None);
+        let few = plan.validation_error(1024).unwrap();
         assert!(few.ends_with("`--connections 960`"), "{few}");
-        let alone = BenchPlan { connections: 1, ..plan.clone() }.fault(1024).unwrap();
+        let alone = BenchPlan { connections: 1, ..plan.clone() }.validation_error(1024).unwrap();
         assert!(alone.ends_with("`--threads 1` or less"), "{alone}");
-        let short = BenchPlan { duration: Duration::from_secs(1), ..plan }.fault(1064).unwrap();
+        let short =
+            BenchPlan { duration: Duration::from_secs(1), ..plan }.validation_error(1064).unwrap();
         assert!(short.ends_with("a longer `--duration`"), "{short}");
     }
 }

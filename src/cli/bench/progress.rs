@@ -1,19 +1,19 @@
-//! How far a run is, as one line that is written over and over.
+//! The progress line of a run.
 
 use std::fmt;
 use std::time::Duration;
 
 use super::plan::BenchPlan;
-use super::stats::Tally;
+use super::stats::Stats;
 use crate::admin::humanize;
 
-/// Characters of the bar.
+/// Width of the progress bar, in characters.
 const BAR: usize = 20;
 
-/// How far a run is. Prints as one line.
+/// The progress of a run, displayed as one line.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Progress {
-    /// Since the start, with the warm-up.
+    /// Time since the start, including the warmup.
     elapsed: Duration,
     warmup: Duration,
     duration: Duration,
@@ -30,10 +30,10 @@ impl Progress {
         Progress { elapsed, warmup, duration, bulk, completed: 0, bytes: 0, errors: 0 }
     }
 
-    pub(super) fn add(&mut self, tally: &Tally) {
-        self.completed += tally.completed;
-        self.bytes += tally.sent + tally.received;
-        self.errors += tally.failures();
+    pub(super) fn add(&mut self, stats: &Stats) {
+        self.completed += stats.completed;
+        self.bytes += stats.sent + stats.received;
+        self.errors += stats.failures();
     }
 }
 
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_line_tells_how_far_and_how_fast() {
+    fn progress_line_shows_elapsed_time_and_rate() {
         let second = Duration::from_secs(1);
         let mut progress = Progress {
             elapsed: second / 2,

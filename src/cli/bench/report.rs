@@ -1,4 +1,4 @@
-//! What came of a run, as programs read it. Names and units stay as they are.
+//! The result of a run. Its field names and units are the JSON format and must not change.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -7,90 +7,90 @@ use hdrhistogram::Histogram;
 use serde::Serialize;
 
 use super::plan::BenchPlan;
-use super::stats::Tally;
+use super::stats::Stats;
 
-/// What came of a run.
+/// The result of a run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Report {
     /// The command: `http`, `echo`, `connect`, `source` or `sink`.
     pub work: &'static str,
-    /// What was measured, or where this end listened.
+    /// The target, or the listen address of a server.
     pub address: String,
-    /// Connections at the same time; of a listening end, all that came.
+    /// Concurrent connections. For a server, all connections that transferred data.
     pub connections: usize,
-    /// Threads of this command.
+    /// Number of threads used.
     pub threads: usize,
-    /// What the rates are over, seconds.
+    /// The period over which rates are computed, in seconds.
     pub duration_s: f64,
-    /// Exchanges that were done: requests, connections or pieces of bulk.
+    /// Completed exchanges: requests, connections or bulk chunks.
     pub completed: u64,
-    /// The same, a second.
+    /// Completed exchanges per second.
     pub completed_per_second: f64,
-    /// Bytes, without those of TLS.
+    /// Bytes sent, excluding TLS overhead.
     pub sent_bytes: u64,
-    /// The same, a second.
+    /// Bytes sent per second.
     pub sent_bytes_per_second: f64,
-    /// Bytes, without those of TLS.
+    /// Bytes received, excluding TLS overhead.
     pub received_bytes: u64,
-    /// The same, a second.
+    /// Bytes received per second.
     pub received_bytes_per_second: f64,
-    /// What was asked for, exchanges a second, of bulk bytes; left out where there was no rate.
+    /// The target rate, if any, in exchanges per second, or bytes per second for bulk transfers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rate: Option<f64>,
-    /// How long exchanges took: with `rate` from their planned moments on, otherwise from sending. With
-    /// `rate` also of those that were given up. Left out of bulk.
+    /// Latency, measured from the scheduled start with `rate` and from sending otherwise. With
+    /// `rate`, it includes timeouts. Absent for bulk transfers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub latency_ms: Option<Latency>,
-    /// The same of answers whose status is not 2xx, which `latency_ms` leaves out.
+    /// Latency of non-2xx responses, which `latency_ms` excludes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub latency_non_2xx_ms: Option<Latency>,
-    /// Answers by status.
+    /// Number of responses by status code.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub statuses: BTreeMap<u16, u64>,
-    /// Answers whose status is not 2xx.
+    /// Number of non-2xx responses.
     pub non_2xx: u64,
     /// Exchanges that failed, by kind.
     pub errors: BTreeMap<&'static str, u64>,
-    /// What the first of each kind was.
+    /// The first error message of each kind.
     #[serde(skip)]
     pub first_errors: BTreeMap<&'static str, String>,
-    /// Exchanges that had no end when the run was over, or were due and found no connection free.
+    /// Exchanges that were unfinished at the end of the run, including `unsent`.
     pub unanswered: u64,
-    /// Those of `unanswered` that were never sent, for no connection was free.
+    /// Scheduled exchanges that never started because no connection was free.
     pub unsent: u64,
-    /// Processors that this command kept busy: near `threads` it measures itself.
+    /// CPU cores used by the load generator. Near `threads`, it is the bottleneck.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub own_cpus: Option<f64>,
 }
 
-/// How long exchanges took, milliseconds.
+/// A latency distribution, in milliseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct Latency {
-    /// The quickest.
+    /// Minimum.
     pub min: f64,
-    /// On average.
+    /// Mean.
     pub mean: f64,
-    /// Half of them took no longer.
+    /// Median.
     pub p50: f64,
-    /// 90 of 100.
+    /// 90th percentile.
     pub p90: f64,
-    /// 99 of 100.
+    /// 99th percentile.
     pub p99: f64,
-    /// 999 of 1000.
+    /// 99.9th percentile.
     pub p99_9: f64,
-    /// 9999 of 10,000.
+    /// 99.99th percentile.
     pub p99_99: f64,
-    /// The slowest.
+    /// Maximum.
     pub max: f64,
 }
 
 impl Latency {
-    /// `None`: there was none.
+    /// Returns `None` if the histogram is empty.
     fn of(nanoseconds: &Histogram<u64>) -> Option<Latency> {
         if nanoseconds.is_empty() {
             return None;
         }
-        // To a microsecond: there are no more digits in it.
+        // Round to microseconds; finer digits are noise.
         let ms = |nanoseconds: f64| (nanoseconds / 1e3).round() / 1e3;
         let at = |quantile| ms(nanoseconds.value_at_quantile(quantile) as f64);
         Some(Latency {
@@ -107,15 +107,15 @@ impl Latency {
 }
 
 impl Report {
-    /// Whether anything came through: for HTTP an answer whose status is below 400.
-    pub fn came_through(&self) -> bool {
+    /// Whether any exchange succeeded. For HTTP, that requires a status below 400.
+    pub fn succeeded(&self) -> bool {
         match self.statuses.is_empty() {
             true => self.completed > 0,
             false => self.statuses.keys().any(|status| *status < 400),
         }
     }
 
-    /// Sets the rates, which are over `duration`.
+    /// Computes the rates over `duration`.
     pub(super) fn over(mut self, duration: Duration) -> Report {
         let seconds = duration.as_secs_f64();
         let rate = |count: u64| if seconds > 0.0 { count as f64 / seconds } else { 0.0 };
@@ -127,25 +127,25 @@ impl Report {
     }
 }
 
-/// All that a report is made of.
+/// The raw data for a report.
 pub(super) struct Measured<'a> {
     pub(super) plan: &'a BenchPlan,
-    pub(super) tally: Tally,
-    /// With the warm-up.
+    pub(super) stats: Stats,
+    /// The start of the warmup.
     pub(super) start: Instant,
     pub(super) end: Instant,
-    /// Seconds that this process has used meanwhile.
+    /// CPU seconds used during the run.
     pub(super) cpu: Option<f64>,
 }
 
 impl Measured<'_> {
     pub(super) fn report(self) -> Report {
-        let Measured { plan, tally, start, end, cpu } = self;
+        let Measured { plan, stats, start, end, cpu } = self;
         let from = start + plan.warmup;
         let to = end.min(from + plan.duration);
-        // Answers to the last requests come after the end. Only where they come ever later is it the
-        // whole time in which the path has carried them.
-        let to = match tally.last.filter(|_| tally.fell_behind()) {
+        // The last responses always arrive after the window. Extend the period to include them only
+        // if a backlog built up, so that the rate shows the actual capacity.
+        let to = match stats.last.filter(|_| stats.fell_behind()) {
             Some(last) => last.max(to),
             None => to,
         };
@@ -157,25 +157,25 @@ impl Measured<'_> {
             address: plan.to.to_string(),
             connections: plan.connections,
             threads: plan.threads,
-            completed: tally.completed,
-            sent_bytes: tally.sent,
-            received_bytes: tally.received,
-            rate: plan.rate.map(|rate| rate * plan.work.piece().unwrap_or(1) as f64),
-            latency_ms: latency(&tally.latency),
-            latency_non_2xx_ms: latency(&tally.latency_non_2xx),
-            non_2xx: tally.latency_non_2xx.len(),
-            errors: tally.errors.iter().map(|(kind, (count, _))| (kind.label(), *count)).collect(),
-            first_errors: tally
+            completed: stats.completed,
+            sent_bytes: stats.sent,
+            received_bytes: stats.received,
+            rate: plan.rate.map(|rate| rate * plan.work.chunk_size().unwrap_or(1) as f64),
+            latency_ms: latency(&stats.latency),
+            latency_non_2xx_ms: latency(&stats.latency_non_2xx),
+            non_2xx: stats.latency_non_2xx.len(),
+            errors: stats.errors.iter().map(|(kind, (count, _))| (kind.label(), *count)).collect(),
+            first_errors: stats
                 .errors
                 .iter()
                 .map(|(kind, (_, what))| (kind.label(), what.clone()))
                 .collect(),
-            statuses: tally.statuses,
-            unsent: tally.unsent,
-            // Of bulk without a rate there is always a piece under way.
+            statuses: stats.statuses,
+            unsent: stats.unsent,
+            // An unpaced bulk transfer always has a chunk in flight.
             unanswered: match plan.rate.is_none() && plan.work.is_bulk() {
                 true => 0,
-                false => tally.unanswered,
+                false => stats.unanswered,
             },
             own_cpus: cpu.filter(|_| total > 0.0).map(|cpu| (cpu / total * 1e2).round() / 1e2),
             ..Report::default()
@@ -193,7 +193,7 @@ mod tests {
     use crate::cli::bench::stats::Window;
 
     #[test]
-    fn percentiles_are_those_of_the_values() {
+    fn percentiles_match_the_recorded_values() {
         let mut histogram = Histogram::new_with_bounds(100, 3_600_000_000_000, 3).unwrap();
         assert_eq!(Latency::of(&histogram), None);
         for microseconds in 1..=100_000_u64 {
@@ -214,8 +214,8 @@ mod tests {
         }
     }
 
-    /// Rates of a run with 100 planned a second for 2 s, after a warm-up of half a second; each is done
-    /// when `done` says, by its number.
+    /// Returns the rate and duration reported for a 2 s run at 100/s after a 0.5 s warmup. `done`
+    /// gives the completion time of each exchange.
     fn carried(done: impl Fn(u32) -> Duration) -> (f64, f64) {
         let ms = Duration::from_millis;
         let plan = BenchPlan {
@@ -231,52 +231,52 @@ mod tests {
         };
         let start = time::now();
         let (from, to) = (start + ms(500), start + ms(2500));
-        let mut tally = Tally::new();
-        tally.window = Some(Window { from, to, planned: true });
+        let mut stats = Stats::new();
+        stats.window = Some(Window { from, to, planned: true });
         for number in 0..250 {
-            let (began, now) = (start + ms(10) * number, start + done(number));
+            let (started, now) = (start + ms(10) * number, start + done(number));
             match now - start < ms(12_500) {
-                true => tally.completed(began, now, &Done { sent: 1, ..Done::default() }),
-                false => tally.unanswered(began, start + ms(12_500)),
+                true => stats.completed(started, now, &Done { sent: 1, ..Done::default() }),
+                false => stats.unanswered(started, start + ms(12_500)),
             }
         }
-        let end = tally.last.unwrap().max(to);
-        let report = Measured { plan: &plan, tally, start, end, cpu: None }.report();
+        let end = stats.last.unwrap().max(to);
+        let report = Measured { plan: &plan, stats, start, end, cpu: None }.report();
         (report.completed_per_second, report.duration_s)
     }
 
     #[test]
-    fn a_rate_is_kept_however_long_each_answer_takes() {
+    fn latency_does_not_lower_the_reported_rate() {
         let ms = |ms: u32| Duration::from_millis(ms.into());
         for latency in [0, 1, 9, 10, 11, 50, 300, 900] {
             assert_eq!(carried(|number| ms(10 * number + latency)), (100.0, 2.0), "{latency}");
         }
-        // They take from 1 to 400 ms, and the last one a second.
+        // Latencies from 1 to 400 ms, then a last exchange that takes a second.
         assert_eq!(carried(|number| ms(10 * number + 1 + number * 37 % 400)), (100.0, 2.0));
         let last = |number| ms(10 * number + if number == 249 { 1000 } else { 1 });
         assert_eq!(carried(last), (100.0, 2.0));
-        // A stall in the middle that was made up for.
+        // A stall in the middle, from which the server catches up.
         assert_eq!(carried(|number| ms((10 * number + 1).max(1500))), (100.0, 2.0));
     }
 
     #[test]
-    fn a_path_that_carries_less_than_was_asked_for_shows_what_it_carries() {
+    fn saturated_server_reports_its_actual_rate() {
         let ms = |ms: u32| Duration::from_millis(ms.into());
         for (each, carries) in [(15, 66.0), (20, 50.0), (40, 25.0), (100, 10.0)] {
             let (rate, _) = carried(|number| ms(each * number + 5));
-            // The first ones of the window stood behind those of the warm-up.
+            // The first exchanges in the window queue behind those of the warmup.
             assert!((carries * 0.6..carries * 1.05).contains(&rate), "{rate} for {carries}");
         }
     }
 
     #[test]
-    fn refusals_alone_are_not_taken_for_a_path_that_works() {
+    fn error_responses_alone_are_not_a_success() {
         let report = |statuses: &[u16]| Report {
             completed: 1,
             statuses: statuses.iter().map(|status| (*status, 1)).collect(),
             ..Report::default()
         };
-        assert!(report(&[]).came_through() && report(&[301, 503]).came_through());
-        assert!(!report(&[429, 503]).came_through() && !Report::default().came_through());
+        assert!(report(&[]).succeeded() && report(&[301, 503]).succeeded());
+        assert!(!report(&[429, 503]).succeeded() && !Report::default().succeeded());
     }
 }

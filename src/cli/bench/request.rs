@@ -7,32 +7,34 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use crate::config::Url;
 use crate::http::encode::{field, number};
 
-/// Named to servers, unless a header says otherwise.
-const AGENT: &str = concat!("tidegate-bench/", env!("CARGO_PKG_VERSION"));
+/// The default `User-Agent`.
+const DEFAULT_USER_AGENT: &str = concat!("tidegate-bench/", env!("CARGO_PKG_VERSION"));
 
-/// A request, by either version.
+/// A request that can be sent over HTTP/1.1 or HTTP/2.
 #[derive(Clone, Debug)]
 pub struct Request {
-    /// Its method.
+    /// The method.
     pub method: Method,
     /// Server, path and query.
     pub url: Url,
-    /// The headers that were asked for.
+    /// Headers from the command line.
     pub headers: HeaderMap,
-    /// Its body.
+    /// The body.
     pub body: Bytes,
 }
 
 impl Request {
-    /// A header as it is typed: `Name: value`.
+    /// Parses a `Name: value` argument.
     ///
     /// # Errors
-    /// It is none, or one that the framing of the request needs for itself.
+    /// The header is malformed, or it controls message framing.
     pub fn parse_header(text: &str) -> Result<(HeaderName, HeaderValue), String> {
         let (name, value) =
             text.split_once(':').ok_or("expected a name and a value, for example `Accept: */*`")?;
-        let name: HeaderName =
-            name.trim().parse().map_err(|_| format!("`{}` is not a valid header name", name.escape_debug()))?;
+        let name: HeaderName = name
+            .trim()
+            .parse()
+            .map_err(|_| format!("`{}` is not a valid header name", name.escape_debug()))?;
         if [CONTENT_LENGTH, http::header::TRANSFER_ENCODING, http::header::CONNECTION]
             .contains(&name)
         {
@@ -46,17 +48,17 @@ impl Request {
         self.headers.get(HOST).map_or(self.url.host.as_bytes(), HeaderValue::as_bytes)
     }
 
-    /// As HTTP/1.1 sends it.
-    pub(super) fn http1(&self, keep: bool) -> Vec<u8> {
+    /// Encodes the request for HTTP/1.1.
+    pub(super) fn http1(&self, keep_alive: bool) -> Vec<u8> {
         let mut text = format!("{} {} HTTP/1.1\r\n", self.method, self.url.target).into_bytes();
         field(&mut text, "Host", self.host());
         if !self.headers.contains_key(USER_AGENT) {
-            field(&mut text, "User-Agent", AGENT.as_bytes());
+            field(&mut text, "User-Agent", DEFAULT_USER_AGENT.as_bytes());
         }
         for (name, value) in self.headers.iter().filter(|(name, _)| **name != HOST) {
             field(&mut text, name.as_str(), value.as_bytes());
         }
-        if !keep {
+        if !keep_alive {
             field(&mut text, "Connection", b"close");
         }
         if !self.body.is_empty() || [Method::POST, Method::PUT].contains(&self.method) {
@@ -69,10 +71,10 @@ impl Request {
         text
     }
 
-    /// As HTTP/2 sends it, without the body.
+    /// Builds the HTTP/2 request head.
     ///
     /// # Errors
-    /// The host cannot be the authority of a URL.
+    /// The host is not a valid `:authority`.
     pub(super) fn http2(&self) -> Result<http::Request<()>, http::Error> {
         let uri = http::Uri::builder()
             .scheme(if self.url.tls { "https" } else { "http" })
@@ -81,7 +83,7 @@ impl Request {
             .build()?;
         let mut request = http::Request::builder().method(&self.method).uri(uri).body(())?;
         let headers = request.headers_mut();
-        headers.insert(USER_AGENT, HeaderValue::from_static(AGENT));
+        headers.insert(USER_AGENT, HeaderValue::from_static(DEFAULT_USER_AGENT));
         if !self.body.is_empty() {
             headers.insert(CONTENT_LENGTH, self.body.len().into());
         }
@@ -102,10 +104,10 @@ mod tests {
     }
 
     #[test]
-    fn both_versions_say_the_same() {
+    fn http1_and_http2_requests_are_equivalent() {
         let request = request(Method::POST, &["host: b.example", "Accept: text/*"], "hello");
         let text = String::from_utf8(request.http1(false)).unwrap();
-        let agent = format!("User-Agent: {AGENT}");
+        let agent = format!("User-Agent: {DEFAULT_USER_AGENT}");
         let lines = [
             "POST /x?y=z HTTP/1.1",
             "Host: b.example",
@@ -133,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_cannot_bring_a_second_request_in() {
+    fn malformed_and_framing_headers_are_rejected() {
         for text in ["", "Accept", "a b: c", "a: b\r\nc: d", "Content-Length: 3", "connection: x"] {
             assert!(Request::parse_header(text).is_err(), "{text:?}");
         }

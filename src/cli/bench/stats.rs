@@ -1,4 +1,4 @@
-//! What one thread counts of its exchanges, and the sum over threads.
+//! Per-thread statistics, and their sum across threads.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -8,65 +8,65 @@ use hdrhistogram::Histogram;
 use super::exchange::Done;
 use super::failure::{Failure, FailureKind};
 
-/// Nanoseconds that are told apart at the fast end: a loopback takes some 10 µs.
-const FINEST: u64 = 100;
-/// Longer ones count as an hour.
-const LONGEST: u64 = 3_600_000_000_000;
-/// Digits: 0.1 %.
+/// Histogram resolution in nanoseconds. A loopback round trip takes about 10 µs.
+const RESOLUTION_NS: u64 = 100;
+/// Latencies are capped at one hour.
+const MAX_LATENCY_NS: u64 = 3_600_000_000_000;
+/// Significant digits in the histogram, for 0.1% precision.
 const DIGITS: u8 = 3;
 
-/// The part of a run that counts.
+/// The measured part of a run.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Window {
-    /// Behind the warm-up.
+    /// The end of the warmup.
     pub(super) from: Instant,
     pub(super) to: Instant,
-    /// Exchanges have planned moments: what was planned in the window counts, however late it is
-    /// done. Otherwise what was begun and done in it.
+    /// With a schedule, an exchange counts if it was scheduled in the window, however late it ends.
+    /// Otherwise it must start and end in the window.
     pub(super) planned: bool,
 }
 
 impl Window {
-    fn holds(&self, began: Instant, done: Instant) -> bool {
-        began >= self.from && if self.planned { began < self.to } else { done <= self.to }
+    fn contains(&self, started: Instant, done: Instant) -> bool {
+        started >= self.from && if self.planned { started < self.to } else { done <= self.to }
     }
 }
 
-/// What came of exchanges.
+/// The outcomes of exchanges.
 #[derive(Clone, Debug)]
-pub(super) struct Tally {
-    /// `None`: nothing counts yet.
+pub(super) struct Stats {
+    /// `None` until the run starts.
     pub(super) window: Option<Window>,
     pub(super) completed: u64,
     pub(super) sent: u64,
     pub(super) received: u64,
     pub(super) statuses: BTreeMap<u16, u64>,
-    /// How often each kind, and what the first of it was.
+    /// The count and first message of each kind of failure.
     pub(super) errors: BTreeMap<FailureKind, (u64, String)>,
-    /// Exchanges without an end when the run was over, those included that could not be begun.
+    /// Exchanges that were unfinished at the end of the run, including `unsent`.
     pub(super) unanswered: u64,
-    /// Those of them that found no connection free.
+    /// Scheduled exchanges for which no connection was free.
     pub(super) unsent: u64,
-    /// Planned ones that were outstanding in the middle of the window, and at its end.
+    /// Scheduled exchanges outstanding at the middle and at the end of the window.
     outstanding: (u64, u64),
-    /// Nanoseconds from the planned moment, or from sending, to the whole answer.
+    /// Nanoseconds from the scheduled start, or from sending, to the complete response.
     pub(super) latency: Histogram<u64>,
-    /// The same of answers whose status is not 2xx: a refusal is quick.
+    /// Latency of non-2xx responses, kept apart because rejections are fast.
     pub(super) latency_non_2xx: Histogram<u64>,
-    /// Without planned moments: how long those had waited that had no end, and the longest that any
-    /// other took, failed ones included.
+    /// Without a schedule: how long each unfinished exchange had waited. `longest` is the longest
+    /// time that any other exchange took, including failures.
     waiting: Vec<Duration>,
     longest: Duration,
-    /// When the last one was done.
+    /// When the last exchange ended.
     pub(super) last: Option<Instant>,
 }
 
-impl Tally {
-    pub(super) fn new() -> Tally {
-        // The bounds are constants that the library takes.
-        let histogram = || Histogram::new_with_bounds(FINEST, LONGEST, DIGITS);
+impl Stats {
+    pub(super) fn new() -> Stats {
+        // The constant bounds are valid.
+        let histogram = || Histogram::new_with_bounds(RESOLUTION_NS, MAX_LATENCY_NS, DIGITS);
         let empty = || histogram().unwrap_or_else(|error| unreachable!("{error}"));
-        Tally {
+        Stats {
             window: None,
             completed: 0,
             sent: 0,
@@ -84,15 +84,17 @@ impl Tally {
         }
     }
 
-    /// An exchange has come to its end.
-    pub(super) fn completed(&mut self, began: Instant, now: Instant, done: &Done) {
-        let Some(window) = self.window.filter(|window| window.holds(began, now)) else { return };
-        self.waited(window, began, now);
+    /// Records a completed exchange.
+    pub(super) fn completed(&mut self, started: Instant, now: Instant, done: &Done) {
+        let Some(window) = self.window.filter(|window| window.contains(started, now)) else {
+            return;
+        };
+        self.waited(window, started, now);
         self.completed += 1;
         self.sent += done.sent;
         self.received += done.received;
         self.last = Some(now);
-        self.longest = self.longest.max(now - began);
+        self.longest = self.longest.max(now - started);
         let latency = match done.status {
             Some(status) => {
                 *self.statuses.entry(status).or_default() += 1;
@@ -103,54 +105,56 @@ impl Tally {
             }
             None => &mut self.latency,
         };
-        latency.saturating_record(nanoseconds(now - began));
+        latency.saturating_record(nanoseconds(now - started));
     }
 
-    /// An exchange has failed.
-    pub(super) fn failed(&mut self, began: Instant, now: Instant, failure: Failure) {
-        let Some(window) = self.window.filter(|window| window.holds(began, now)) else { return };
-        self.waited(window, began, now);
+    /// Records a failed exchange.
+    pub(super) fn failed(&mut self, started: Instant, now: Instant, failure: Failure) {
+        let Some(window) = self.window.filter(|window| window.contains(started, now)) else {
+            return;
+        };
+        self.waited(window, started, now);
         let (count, _) = self.errors.entry(failure.kind).or_insert((0, failure.what));
         *count += 1;
         self.last = Some(now);
-        self.longest = self.longest.max(now - began);
+        self.longest = self.longest.max(now - started);
         if window.planned && failure.kind == FailureKind::Timeout {
-            // As one that the end of the run cuts: its answer would have taken longer yet.
-            self.latency.saturating_record(nanoseconds(now - began));
+            // Record the timeout as a lower bound on the latency.
+            self.latency.saturating_record(nanoseconds(now - started));
         }
     }
 
-    /// The run was over before this exchange.
-    pub(super) fn unanswered(&mut self, began: Instant, now: Instant) {
-        let Some(window) = self.window.filter(|window| began >= window.from) else { return };
+    /// Records an exchange that was in flight when the run ended.
+    pub(super) fn unanswered(&mut self, started: Instant, now: Instant) {
+        let Some(window) = self.window.filter(|window| started >= window.from) else { return };
         if !window.planned {
-            return self.waiting.push(window.to.min(now).saturating_duration_since(began));
+            return self.waiting.push(window.to.min(now).saturating_duration_since(started));
         }
-        if began < window.to {
-            self.waited(window, began, window.to.max(now));
+        if started < window.to {
+            self.waited(window, started, window.to.max(now));
             self.unanswered += 1;
-            // It would have taken longer yet; to leave it out would make the server look better.
-            self.latency.saturating_record(nanoseconds(now - began));
+            // This is a lower bound, but omitting it would make the server look faster.
+            self.latency.saturating_record(nanoseconds(now - started));
         }
     }
 
-    /// The run was over before a connection was free for this exchange.
+    /// Records a scheduled exchange that never got a connection.
     pub(super) fn unsent(&mut self, planned: Instant, now: Instant) {
         let before = self.unanswered;
         self.unanswered(planned, now);
         self.unsent += self.unanswered - before;
     }
 
-    fn waited(&mut self, window: Window, began: Instant, until: Instant) {
+    fn waited(&mut self, window: Window, started: Instant, until: Instant) {
         if window.planned {
             let middle = window.from + (window.to - window.from) / 2;
-            self.outstanding.0 += u64::from(began < middle && until >= middle);
+            self.outstanding.0 += u64::from(started < middle && until >= middle);
             self.outstanding.1 += u64::from(until >= window.to);
         }
     }
 
-    /// Whether planned exchanges piled up, as they do where a path does not carry the rate: at the end
-    /// more were outstanding than in the middle, and not by chance.
+    /// Whether a backlog built up: significantly more exchanges were outstanding at the end of the
+    /// window than in the middle.
     pub(super) fn fell_behind(&self) -> bool {
         let all = self.completed + self.failures() + self.unanswered;
         let (middle, end) = self.outstanding;
@@ -158,8 +162,8 @@ impl Tally {
         end as f64 > middle as f64 + chance
     }
 
-    /// Takes in what another thread has counted.
-    pub(super) fn add(&mut self, other: Tally) {
+    /// Merges another thread's statistics.
+    pub(super) fn add(&mut self, other: Stats) {
         self.completed += other.completed;
         self.sent += other.sent;
         self.received += other.received;
@@ -185,8 +189,8 @@ impl Tally {
         self.longest = self.longest.max(other.longest);
     }
 
-    /// Without planned moments every connection has an exchange under way at the end, which says
-    /// nothing, unless it has waited for longer than any other took.
+    /// In a closed loop, every connection has an exchange in flight at the end. Counts such an
+    /// exchange as unfinished only if it waited longer than any other took.
     pub(super) fn settle(&mut self) {
         for waited in std::mem::take(&mut self.waiting) {
             if waited > self.longest {
@@ -196,7 +200,7 @@ impl Tally {
         }
     }
 
-    /// All failures.
+    /// The total number of failures.
     pub(super) fn failures(&self) -> u64 {
         self.errors.values().map(|(count, _)| count).sum()
     }
@@ -213,10 +217,10 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    fn tally(planned: bool) -> (Tally, Instant) {
+    fn stats(planned: bool) -> (Stats, Instant) {
         let start = time::now();
         let window = Window { from: start + 100 * MS, to: start + 1100 * MS, planned };
-        (Tally { window: Some(window), ..Tally::new() }, start)
+        (Stats { window: Some(window), ..Stats::new() }, start)
     }
 
     fn ms(histogram: &Histogram<u64>, quantile: f64) -> f64 {
@@ -224,91 +228,91 @@ mod tests {
     }
 
     #[test]
-    fn a_stall_is_in_the_percentiles_by_every_request_that_it_made_late() {
-        let (mut tally, start) = tally(true);
-        // One each 10 ms, at once answered, but from 500 to 1000 ms nothing is.
+    fn stall_affects_the_latency_of_every_delayed_request() {
+        let (mut stats, start) = stats(true);
+        // One request every 10 ms with 1 ms latency, and a stall from 500 to 1000 ms.
         for number in 0..120 {
             let planned = start + number * 10 * MS;
             let answered = match number {
                 50..100 => start + 1000 * MS,
                 _ => planned + MS,
             };
-            tally.completed(planned, answered, &Done::default());
+            stats.completed(planned, answered, &Done::default());
         }
-        assert_eq!(tally.completed, 100, "only the window counts");
-        assert_eq!(ms(&tally.latency, 0.49), 1.0);
-        // 50 of 100 are late, by 10 to 500 ms.
-        assert_eq!(ms(&tally.latency, 0.75), 250.0);
-        assert_eq!(ms(&tally.latency, 1.0), 500.0);
+        assert_eq!(stats.completed, 100, "only the window counts");
+        assert_eq!(ms(&stats.latency, 0.49), 1.0);
+        // Half of the requests are late, by 10 to 500 ms.
+        assert_eq!(ms(&stats.latency, 0.75), 250.0);
+        assert_eq!(ms(&stats.latency, 1.0), 500.0);
     }
 
     #[test]
-    fn what_was_planned_and_not_answered_counts_by_what_it_waited() {
-        let (mut tally, start) = tally(true);
-        tally.unanswered(start + 50 * MS, start + 2000 * MS);
-        tally.unanswered(start + 1000 * MS, start + 2000 * MS);
-        tally.unanswered(start + 1200 * MS, start + 2000 * MS);
-        assert_eq!((tally.unanswered, ms(&tally.latency, 1.0)), (1, 1000.0));
-        // Without a free connection it was not even sent; what was due in the warm-up counts nowhere.
-        tally.unsent(start + 50 * MS, start + 2000 * MS);
-        tally.unsent(start + 600 * MS, start + 2000 * MS);
-        assert_eq!((tally.unanswered, tally.unsent), (2, 1));
+    fn unfinished_scheduled_exchange_records_its_wait() {
+        let (mut stats, start) = stats(true);
+        stats.unanswered(start + 50 * MS, start + 2000 * MS);
+        stats.unanswered(start + 1000 * MS, start + 2000 * MS);
+        stats.unanswered(start + 1200 * MS, start + 2000 * MS);
+        assert_eq!((stats.unanswered, ms(&stats.latency, 1.0)), (1, 1000.0));
+        // Unsent exchanges count too, unless they were scheduled in the warmup.
+        stats.unsent(start + 50 * MS, start + 2000 * MS);
+        stats.unsent(start + 600 * MS, start + 2000 * MS);
+        assert_eq!((stats.unanswered, stats.unsent), (2, 1));
     }
 
     #[test]
-    fn what_was_planned_and_given_up_counts_by_what_it_waited_and_a_quick_failure_does_not() {
-        let (mut tally, start) = tally(true);
-        let began = start + 200 * MS;
+    fn timeouts_affect_latency_and_other_failures_do_not() {
+        let (mut stats, start) = stats(true);
+        let started = start + 200 * MS;
         for _ in 0..98 {
-            tally.completed(began, began + MS, &Done::default());
+            stats.completed(started, started + MS, &Done::default());
         }
         for _ in 0..2 {
-            tally.failed(began, began + 2000 * MS, Failure::new(FailureKind::Timeout, "late"));
+            stats.failed(started, started + 2000 * MS, Failure::new(FailureKind::Timeout, "late"));
         }
-        tally.failed(began, began, Failure::new(FailureKind::Refused, "nobody"));
-        assert_eq!((tally.latency.len(), tally.failures()), (100, 3));
-        assert_eq!(ms(&tally.latency, 0.98), 1.0);
-        assert!(ms(&tally.latency, 0.99) >= 2000.0);
+        stats.failed(started, started, Failure::new(FailureKind::Refused, "nobody"));
+        assert_eq!((stats.latency.len(), stats.failures()), (100, 3));
+        assert_eq!(ms(&stats.latency, 0.98), 1.0);
+        assert!(ms(&stats.latency, 0.99) >= 2000.0);
     }
 
     #[test]
-    fn without_a_plan_only_those_count_that_hang() {
-        let (mut tally, start) = tally(false);
-        tally.completed(start + 200 * MS, start + 205 * MS, &Done::default());
-        // Done behind the end.
-        tally.completed(start + 1099 * MS, start + 1101 * MS, &Done::default());
-        tally.unanswered(start + 1099 * MS, start + 1100 * MS);
-        tally.unanswered(start + 300 * MS, start + 1100 * MS);
-        tally.settle();
-        assert_eq!((tally.completed, tally.unanswered), (1, 1));
-        assert_eq!(ms(&tally.latency, 1.0), 800.0);
+    fn closed_loop_counts_only_stalled_exchanges_as_unfinished() {
+        let (mut stats, start) = stats(false);
+        stats.completed(start + 200 * MS, start + 205 * MS, &Done::default());
+        // Completed after the window.
+        stats.completed(start + 1099 * MS, start + 1101 * MS, &Done::default());
+        stats.unanswered(start + 1099 * MS, start + 1100 * MS);
+        stats.unanswered(start + 300 * MS, start + 1100 * MS);
+        stats.settle();
+        assert_eq!((stats.completed, stats.unanswered), (1, 1));
+        assert_eq!(ms(&stats.latency, 1.0), 800.0);
     }
 
     #[test]
-    fn a_connection_that_is_closed_late_has_not_waited_for_longer() {
-        let (mut tally, start) = tally(false);
-        tally.completed(start + 200 * MS, start + 250 * MS, &Done::default());
+    fn teardown_time_is_not_counted_as_latency() {
+        let (mut stats, start) = stats(false);
+        stats.completed(start + 200 * MS, start + 250 * MS, &Done::default());
         for closed in 0..1000 {
-            tally.unanswered(start + 1060 * MS, start + (1100 + closed) * MS);
+            stats.unanswered(start + 1060 * MS, start + (1100 + closed) * MS);
         }
-        // Begun after the end, for the thread had much to do.
-        tally.unanswered(start + 1101 * MS, start + 1102 * MS);
-        tally.settle();
-        assert_eq!((tally.unanswered, tally.latency.len()), (0, 1));
+        // Started after the window, because the thread was busy.
+        stats.unanswered(start + 1101 * MS, start + 1102 * MS);
+        stats.settle();
+        assert_eq!((stats.unanswered, stats.latency.len()), (0, 1));
     }
 
     #[test]
-    fn threads_add_up_and_refusals_stand_apart() {
-        let (mut sum, start) = tally(false);
+    fn merging_threads_keeps_non_2xx_latency_separate() {
+        let (mut sum, start) = stats(false);
         let mut other = sum.clone();
-        let began = start + 200 * MS;
+        let started = start + 200 * MS;
         let done = |status| Done { sent: 10, received: 100, status: Some(status) };
-        sum.completed(began, began + 8 * MS, &done(200));
-        other.completed(began, began + 6 * MS, &done(200));
-        other.completed(began, began + MS, &done(503));
+        sum.completed(started, started + 8 * MS, &done(200));
+        other.completed(started, started + 6 * MS, &done(200));
+        other.completed(started, started + MS, &done(503));
         let failure = |what| Failure::new(FailureKind::Reset, what);
-        sum.failed(began, began + MS, failure("a"));
-        other.failed(began, began + MS, failure("b"));
+        sum.failed(started, started + MS, failure("a"));
+        other.failed(started, started + MS, failure("b"));
         sum.add(other);
         assert_eq!((sum.completed, sum.sent, sum.received), (3, 30, 300));
         assert_eq!(sum.statuses, BTreeMap::from([(200, 2), (503, 1)]));

@@ -1,17 +1,17 @@
-//! What came of a run, for people: the figures, and what to know before relying on them.
+//! Formats a report as a table, with notes on how to interpret it.
 
 use std::fmt;
 
 use super::report::{Latency, Report};
 use crate::admin::humanize;
 
-/// From this share of its threads on, this program may be what was measured.
-const BUSY: f64 = 0.9;
-/// Less than this share of what was asked for is worth a remark.
-const KEPT: f64 = 0.99;
+/// CPU utilization per thread above which the load generator may be the bottleneck.
+const CPU_BOUND_RATIO: f64 = 0.9;
+/// Fraction of the target rate below which a note is printed.
+const MIN_RATE_RATIO: f64 = 0.99;
 
-/// A line of latencies.
-type Figure = (&'static str, fn(&Latency) -> f64);
+/// The label and accessor of a row in the latency table.
+type LatencyRow = (&'static str, fn(&Latency) -> f64);
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -63,8 +63,8 @@ impl fmt::Display for Report {
             row("client CPU", format!("{:.0}%", cpus * 100.0), String::new())?;
         }
         self.latencies(f)?;
-        for remark in self.remarks() {
-            writeln!(f, "\n{remark}")?;
+        for note in self.notes() {
+            writeln!(f, "\n{note}")?;
         }
         Ok(())
     }
@@ -85,7 +85,7 @@ impl Report {
             writeln!(f, "{name:<12}{cells}")
         };
         line("", columns.iter().map(|(name, _)| (*name).to_owned()).collect())?;
-        let rows: [Figure; 8] = [
+        let rows: [LatencyRow; 8] = [
             ("min", |latency| latency.min),
             ("mean", |latency| latency.mean),
             ("p50", |latency| latency.p50),
@@ -101,49 +101,51 @@ impl Report {
         Ok(())
     }
 
-    /// What the figures do not say by themselves.
-    fn remarks(&self) -> Vec<String> {
-        let mut remarks = Vec::new();
+    /// Caveats that the numbers alone do not show.
+    fn notes(&self) -> Vec<String> {
+        let mut notes = Vec::new();
         let is_bulk = matches!(self.work, "source" | "sink");
         let failed: u64 = self.errors.values().sum();
-        let kept = match is_bulk {
+        let achieved = match is_bulk {
             true => self.sent_bytes_per_second + self.received_bytes_per_second,
             false => self.completed_per_second,
         };
         match self.rate {
-            // What failed at its moment was carried in time.
-            Some(rate) if kept + failed as f64 / self.duration_s < rate * KEPT => remarks.push(format!(
-                "The target rate of {}/s was not reached: the server or network is saturated, \
+            // Failed exchanges started on schedule, so they count toward the rate.
+            Some(rate) if achieved + failed as f64 / self.duration_s < rate * MIN_RATE_RATIO => {
+                notes.push(format!(
+                    "The target rate of {}/s was not reached: the server or network is saturated, \
                  or `--connections` is too low.",
-                if is_bulk { humanize::bytes(rate as u64) } else { humanize::rate(rate) }
-            )),
-            None if self.latency_ms.is_some() && self.work != "connect" => remarks.push(
+                    if is_bulk { humanize::bytes(rate as u64) } else { humanize::rate(rate) }
+                ))
+            }
+            None if self.latency_ms.is_some() && self.work != "connect" => notes.push(
                 "This is latency under saturation: each connection sends its next request \
                  immediately. Use `--rate` to measure latency at a fixed load."
                     .to_owned(),
             ),
             _ => {}
         }
-        if self.own_cpus.is_some_and(|cpus| cpus >= BUSY * self.threads as f64) {
-            remarks.push(
+        if self.own_cpus.is_some_and(|cpus| cpus >= CPU_BOUND_RATIO * self.threads as f64) {
+            notes.push(
                 "The benchmark client was CPU-bound, which may limit the results. Raise \
                  `--threads`, or run it on a separate host."
                     .to_owned(),
             );
         }
         if self.errors.contains_key("no_local_port") {
-            remarks.push(
+            notes.push(
                 "This host ran out of ephemeral ports, because closed connections stay in \
                  TIME_WAIT for a minute. Tune net.ipv4.ip_local_port_range and tcp_tw_reuse, \
                  or use `--reset`."
                     .to_owned(),
             );
         }
-        remarks
+        notes
     }
 }
 
-/// A rate as networks count it.
+/// Formats a rate in bits per second.
 fn bits(bytes_per_second: f64) -> String {
     match bytes_per_second * 8.0 {
         bits if bits < 1e6 => format!("{:.0} kbit/s", bits / 1e3),
@@ -158,7 +160,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     #[test]
-    fn a_run_is_shown_with_what_to_know_about_it() {
+    fn table_shows_the_results_and_their_caveats() {
         let latency = Latency { p99: 1.5, ..Latency::default() };
         let report = Report {
             work: "http",

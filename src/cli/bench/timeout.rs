@@ -1,5 +1,5 @@
-//! A limit on the time of every exchange of a connection, at hardly any cost: the runtime's timer is
-//! set anew only when it runs out, not for each exchange.
+//! A cheap per-exchange timeout. The runtime timer is reset only when it fires, not for every
+//! exchange.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -10,7 +10,7 @@ use tokio::time::{Sleep, sleep};
 
 use crate::base::time;
 
-/// The limit, and the one timer that watches it.
+/// A timeout with one reusable timer.
 pub(super) struct Timeout {
     limit: Duration,
     timer: Pin<Box<Sleep>>,
@@ -25,7 +25,7 @@ impl Timeout {
         self.limit
     }
 
-    /// Goes through with `work`, which begins at `now`; `None`: it took too long and was given up.
+    /// Runs `work`, which started at `now`. Returns `None` if it times out.
     pub(super) async fn within<T>(
         &mut self,
         now: Instant,
@@ -37,7 +37,7 @@ impl Timeout {
             if let Poll::Ready(done) = work.as_mut().poll(context) {
                 return Poll::Ready(Some(done));
             }
-            // It was set for an earlier exchange, so it never runs out too late.
+            // The timer was set for an earlier exchange, so it can fire early but never late.
             while self.timer.as_mut().poll(context).is_ready() {
                 if time::now() >= over {
                     return Poll::Ready(None);
@@ -55,16 +55,16 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_what_takes_too_long_itself_is_given_up() {
+    async fn timeout_applies_to_each_exchange_separately() {
         let mut timeout = Timeout::new(Duration::from_millis(40));
-        // Together they take longer than one may.
+        // Together, these exceed the timeout.
         for _ in 0..4 {
             let short = sleep(Duration::from_millis(15));
             assert_eq!(timeout.within(time::now(), short).await, Some(()));
         }
-        let began = time::now();
-        assert_eq!(timeout.within(began, std::future::pending::<()>()).await, None);
-        assert!(time::now() - began >= Duration::from_millis(40));
+        let started = time::now();
+        assert_eq!(timeout.within(started, std::future::pending::<()>()).await, None);
+        assert!(time::now() - started >= Duration::from_millis(40));
         assert_eq!(timeout.within(time::now(), async { 7 }).await, Some(7));
     }
 }

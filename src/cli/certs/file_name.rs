@@ -1,26 +1,25 @@
-//! Names of a client's files. A client may be called anything; its files stay in their directory,
-//! and two clients never share one.
+//! Maps client names to file names. The encoding is reversible and cannot escape the directory.
 
-/// The name without its ending: the client's, with `%2F` for a slash and so on.
+/// Returns the file stem for `client`, with unsafe characters percent-encoded.
 pub(crate) fn stem(client: &str) -> String {
     let mut stem = String::with_capacity(client.len());
-    for (at, sign) in client.char_indices() {
-        let plain = match sign {
-            // At the beginning it would hide the file.
+    for (at, character) in client.char_indices() {
+        let plain = match character {
+            // A leading dot would hide the file.
             '.' => at > 0,
             '-' | '_' | '~' | '@' | '+' | '=' | ',' => true,
-            _ => sign.is_ascii_alphanumeric() || !sign.is_ascii(),
+            _ => character.is_ascii_alphanumeric() || !character.is_ascii(),
         };
         if plain {
-            stem.push(sign);
+            stem.push(character);
         } else {
-            stem += &format!("%{:02X}", u32::from(sign));
+            stem += &format!("%{:02X}", u32::from(character));
         }
     }
     stem
 }
 
-/// The client whose files have this name.
+/// Decodes a file stem into the client name.
 pub(crate) fn client(stem: &str) -> String {
     let mut parts = stem.split('%');
     let mut client = parts.next().unwrap_or_default().to_owned();
@@ -31,7 +30,7 @@ pub(crate) fn client(stem: &str) -> String {
                 client.push(code.into());
                 client += &part[2..];
             }
-            // Named by other hands.
+            // The file was not named by this command.
             None => {
                 client.push('%');
                 client += part;
@@ -50,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn usual_names_are_those_of_their_files() {
+    fn ordinary_names_are_not_encoded() {
         for name in ["client.a", "revoked", "jörg", "a@example.com", "web-01.example.com"] {
             assert_eq!(stem(name), name);
         }
@@ -59,7 +58,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn each_name_has_one_file_of_its_own_in_the_directory(name in "(\\PC|[./%\\\\ ]){1,12}") {
+        fn encoding_is_reversible_and_yields_one_path_component(name in "(\\PC|[./%\\\\ ]){1,12}") {
             let stem = stem(&name);
             prop_assert_eq!(client(&stem), name);
             let file = format!("{stem}.crt");
@@ -68,7 +67,7 @@ mod tests {
         }
 
         #[test]
-        fn any_file_is_some_clients(stem in "\\PC{0,12}") {
+        fn decoding_never_panics(stem in "\\PC{0,12}") {
             client(&stem);
         }
     }

@@ -1,6 +1,5 @@
-//! `tidegate certs`: a certificate authority with a server, some clients, and some that must be
-//! refused. For trying things out only: with `ca.key` anyone can make a certificate for any
-//! identity.
+//! `tidegate certs`: generates a CA, a server certificate and client certificates, including
+//! invalid ones. For testing only: anyone with `ca.key` can issue a certificate for any identity.
 
 mod clients;
 pub(crate) mod file_name;
@@ -16,36 +15,36 @@ use self::set::Set;
 
 pub use self::clients::{AddError, add};
 
-/// The folder of the set whose authority nobody trusts.
-const WRONG: &str = "wrong";
+/// Subdirectory for the set signed by an untrusted CA.
+const UNTRUSTED_DIR: &str = "wrong";
 
-/// The certificates to make.
+/// The certificates to generate.
 #[derive(Clone, Debug)]
 pub struct CertsOptions {
     /// The directory for the files.
     pub dir: PathBuf,
-    /// How many clients: `client.a`, `client.b`, …, at most 26.
+    /// Number of clients (`client.a`, `client.b`, …), at most 26.
     pub clients: u8,
     /// Names and addresses of the server.
     pub server_names: Vec<String>,
-    /// For how many days they are valid, from now on.
+    /// Validity in days, starting now.
     pub days: u32,
-    /// Also a second set, with the same names, of an authority that nobody trusts.
+    /// Also generate a second set with the same names, signed by an untrusted CA.
     pub wrong_ca: bool,
     /// Whether files may be overwritten.
     pub force: bool,
 }
 
-/// Why certificates were not made, or not all.
+/// An error in generating or writing certificates.
 #[derive(Debug, thiserror::Error)]
 pub enum CertsError {
-    /// A file is there already.
+    /// A file already exists.
     #[error(
         "{} already exists, so nothing was overwritten; use `--force` to regenerate all \
          files, or choose another `--dir`", .0.display()
     )]
     Exists(PathBuf),
-    /// A name cannot be that of a server.
+    /// A server name is invalid.
     #[error(
         "`{}` is not a valid server name; use a DNS name, a wildcard such as `*.example.com`, \
          or an IP address", .0.escape_debug()
@@ -54,45 +53,47 @@ pub enum CertsError {
     /// A file cannot be written.
     #[error("cannot write {}: {error}", .path.display())]
     Write {
-        /// Which file.
+        /// The file.
         path: PathBuf,
-        /// The system's answer.
+        /// The cause.
         error: io::Error,
     },
-    /// A certificate cannot be made.
+    /// A certificate cannot be generated.
     #[error("cannot generate a certificate for {what}: {error}")]
     Make {
-        /// Its holder.
+        /// The certificate's subject.
         what: String,
         /// The reason.
         error: rcgen::Error,
     },
-    /// The system's random numbers.
+    /// The system's random number generator failed.
     #[error("cannot get random bytes from the system: {0}")]
     Random(rand::rngs::SysError),
 }
 
-/// Makes the set. Returns the text to print: the files written, and what to try next.
+/// Generates and writes the certificates. Returns the text to print: the files written, and what to
+/// try next.
 ///
 /// # Errors
-/// A file is there already, cannot be written, or a name cannot stand in a certificate. All are made
-/// before the first is written.
+/// A file already exists or cannot be written, or a name is invalid. All certificates are generated
+/// before the first file is written.
 pub fn make(options: &CertsOptions) -> Result<String, CertsError> {
     let CertsOptions { dir, wrong_ca, force, .. } = options;
-    let wrong = dir.join(WRONG);
+    let wrong = dir.join(UNTRUSTED_DIR);
     let mut report = String::new();
     let mut sets = vec![Set::make(options, dir)?];
     if *wrong_ca {
-        let whole = ["ca.crt", "server.crt", "server.key"];
-        if !force && whole.iter().all(|name| dir.join(name).exists()) {
+        let required = ["ca.crt", "server.crt", "server.key"];
+        if !force && required.iter().all(|name| dir.join(name).exists()) {
             // Only the second set is missing.
             sets.clear();
-            report += &format!("{} already contains certificates, which were kept\n", dir.display());
+            report +=
+                &format!("{} already contains certificates, which were kept\n", dir.display());
         }
         sets.push(Set::make(options, &wrong)?);
     }
-    let there = sets.iter().flat_map(Set::paths).find(|path| path.exists());
-    if let Some(path) = there.filter(|_| !force) {
+    let existing = sets.iter().flat_map(Set::paths).find(|path| path.exists());
+    if let Some(path) = existing.filter(|_| !force) {
         return Err(CertsError::Exists(path));
     }
     for set in &sets {

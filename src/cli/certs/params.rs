@@ -1,4 +1,4 @@
-//! What stands in a certificate: whose it is, from when until when, and for what it is good.
+//! Certificate parameters: subject, validity period and key usage.
 
 use std::time::Duration;
 
@@ -13,10 +13,10 @@ use rustls::pki_types::DnsName;
 use super::CertsError;
 use crate::base::time;
 
-/// Valid from yesterday, since clocks of other machines may be behind.
+/// Validity starts a day early, because other hosts' clocks may be behind.
 pub(super) const FROM_YESTERDAY: i64 = -1;
 
-/// A name or an address by which a client may reach the server.
+/// Converts a DNS name or IP address into a subject alternative name.
 pub(super) fn server_name(name: &str) -> Result<SanType, CertsError> {
     if let Ok(ip) = name.parse() {
         return Ok(SanType::IpAddress(ip));
@@ -31,7 +31,7 @@ pub(super) fn failed(what: &str, error: rcgen::Error) -> CertsError {
     CertsError::Make { what: what.to_owned(), error }
 }
 
-/// Parameters for `common_name`, valid from one day to the other, counted from now.
+/// Parameters for `common_name`. `from` and `until` are in days relative to now.
 pub(super) fn params(
     common_name: &str,
     from: i64,
@@ -39,30 +39,27 @@ pub(super) fn params(
 ) -> Result<CertificateParams, CertsError> {
     let mut params = CertificateParams::new([]).map_err(|error| failed(common_name, error))?;
     params.distinguished_name.push(DnType::CommonName, common_name);
-    params.not_before = date_time_ymd(1970, 1, 1) + since_1970(from);
-    params.not_after = date_time_ymd(1970, 1, 1) + since_1970(until);
+    params.not_before = date_time_ymd(1970, 1, 1) + unix_time(from);
+    params.not_after = date_time_ymd(1970, 1, 1) + unix_time(until);
     params.use_authority_key_identifier_extension = true;
     Ok(params)
 }
 
-/// Parameters of an authority, valid for so many days.
-pub(super) fn authority_params(
-    common_name: &str,
-    days: u32,
-) -> Result<CertificateParams, CertsError> {
+/// Parameters for a CA that is valid for `days`.
+pub(super) fn ca_params(common_name: &str, days: u32) -> Result<CertificateParams, CertsError> {
     let mut params = params(common_name, FROM_YESTERDAY, days.into())?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     Ok(params)
 }
 
-pub(super) fn since_1970(day: i64) -> Duration {
+pub(super) fn unix_time(day: i64) -> Duration {
     let now = Duration::from_millis(time::unix_ms());
     let days = Duration::from_secs(day.unsigned_abs() * 24 * 3600);
     if day < 0 { now.saturating_sub(days) } else { now + days }
 }
 
-/// A name as a certificate holds it: ASCII.
+/// Converts a name to the ASCII string type that certificates use.
 pub(super) fn text<T>(name: &str) -> Result<T, CertsError>
 where
     T: for<'a> TryFrom<&'a str, Error = rcgen::Error>,
@@ -73,7 +70,7 @@ where
 pub(super) fn random_serial() -> Result<SerialNumber, CertsError> {
     let mut bytes = [0; 16];
     SysRng.try_fill_bytes(&mut bytes).map_err(CertsError::Random)?;
-    // A number above 0, whatever its first byte is.
+    // Make the serial number positive and nonzero.
     bytes[0] = bytes[0] & 0x7f | 0x40;
     Ok(SerialNumber::from_slice(&bytes))
 }

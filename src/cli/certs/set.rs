@@ -1,4 +1,4 @@
-//! An authority with the certificates and the revocation list that it signs, and their files.
+//! A CA with the certificates and the CRL that it signs, and their files.
 
 use std::collections::HashSet;
 use std::fs;
@@ -12,18 +12,18 @@ use rcgen::{
 use rustls::pki_types::DnsName;
 
 use super::params::{
-    FROM_YESTERDAY, authority_params, failed, params, random_serial, server_name, since_1970, text,
+    FROM_YESTERDAY, ca_params, failed, params, random_serial, server_name, text, unix_time,
 };
 use super::{CertsError, CertsOptions, file_name};
 use crate::base::whole_file::{self, Access};
 
-/// How the names of all authorities begin that are made here.
-pub(super) const AUTHORITY: &str = "tidegate certs ";
+/// Prefix of the common name of every generated CA.
+pub(super) const CA_NAME_PREFIX: &str = "tidegate certs ";
 
-/// Whatever is no key, anybody may read.
+/// Permissions for all files except private keys.
 const PUBLIC: Access = Access { mode: 0o644, owner: None };
 
-/// A set that is made and not written yet.
+/// Generated files that have not been written yet.
 pub(super) struct Set<'a> {
     dir: &'a Path,
     issuer: Issuer<'static, KeyPair>,
@@ -40,7 +40,7 @@ struct NewFile {
 }
 
 impl<'a> Set<'a> {
-    /// An empty one, of an authority that is there.
+    /// Creates an empty set for an existing CA.
     pub(super) fn of(dir: &'a Path, issuer: Issuer<'static, KeyPair>) -> Self {
         Set { dir, issuer, files: Vec::new(), report: String::new() }
     }
@@ -57,15 +57,15 @@ impl<'a> Set<'a> {
         Ok(set)
     }
 
-    /// Makes the authority.
+    /// Generates the CA.
     fn begin(dir: &'a Path, days: u32) -> Result<Self, CertsError> {
         let failed = |error| failed("the CA", error);
         let key = KeyPair::generate().map_err(failed)?;
-        // Each has a name of its own: of two with the same one, who is asked to trust the other
-        // finds bad signatures where there is a stranger.
+        // Give each CA a unique name. With equal names, a certificate from the wrong CA would fail
+        // with "bad signature" instead of "unknown issuer".
         let own = random_serial()?.to_bytes();
         let own: String = own[..4].iter().map(|byte| format!("{byte:02x}")).collect();
-        let params = authority_params(&format!("{AUTHORITY}{own}"), days)?;
+        let params = ca_params(&format!("{CA_NAME_PREFIX}{own}"), days)?;
         let certificate = params.self_signed(&key).map_err(failed)?;
         let key_pem = key.serialize_pem();
         let mut set = Set::of(dir, Issuer::new(params, key));
@@ -86,7 +86,7 @@ impl<'a> Set<'a> {
         Ok(())
     }
 
-    /// A client that is good from one day to the other, counted from now.
+    /// Issues a client certificate. `from` and `until` are in days relative to now.
     pub(super) fn client(
         &mut self,
         name: &str,
@@ -95,7 +95,7 @@ impl<'a> Set<'a> {
     ) -> Result<SerialNumber, CertsError> {
         let mut params = params(name, from, until)?;
         let stem = file_name::stem(name);
-        // A URI is ASCII, and encodes what is not as the file's name encodes the rest.
+        // A URI must be ASCII, so percent-encode the characters that the file stem keeps.
         let encode = |sign: char| match sign.is_ascii() {
             true => sign.to_string(),
             false => sign.to_string().bytes().map(|byte| format!("%{byte:02X}")).collect(),
@@ -118,9 +118,9 @@ impl<'a> Set<'a> {
         Ok(serial)
     }
 
-    /// Writes the revocation list with one client on it.
+    /// Adds a CRL that revokes `serial`.
     fn revoke(&mut self, serial: SerialNumber, days: u32) -> Result<(), CertsError> {
-        let day = |day: i64| date_time_ymd(1970, 1, 1) + since_1970(day);
+        let day = |day: i64| date_time_ymd(1970, 1, 1) + unix_time(day);
         let list = CertificateRevocationListParams {
             this_update: day(FROM_YESTERDAY),
             next_update: day(days.into()),

@@ -38,8 +38,8 @@ fn roots(dir: &Path) -> RootCertStore {
     roots
 }
 
-/// A handshake between a client with `client`'s certificate, which trusts the authority in
-/// `client_dir`, and the server of `dir` with its revocation list.
+/// Runs a handshake between `client`, which trusts the CA in `client_dir`, and the server in `dir`,
+/// which checks its CRL.
 pub(super) fn handshake(
     dir: &Path,
     client_dir: &Path,
@@ -83,7 +83,7 @@ pub(super) fn handshake(
 }
 
 #[test]
-fn a_set_is_whole_and_each_client_is_accepted_or_refused_as_printed() {
+fn each_generated_client_is_accepted_or_rejected_as_described() {
     let dir = tempfile::tempdir().unwrap();
     let options = CertsOptions { wrong_ca: true, ..options(dir.path()) };
     let report = make(&options).unwrap();
@@ -94,10 +94,10 @@ fn a_set_is_whole_and_each_client_is_accepted_or_refused_as_printed() {
     {
         handshake(certs, certs, client, name).unwrap();
     }
-    let refused = |client: &str| handshake(certs, certs, client, "localhost").unwrap_err();
-    assert!(refused("revoked").contains("Revoked"), "{}", refused("revoked"));
-    assert!(refused("expired").contains("xpired"), "{}", refused("expired"));
-    assert!(refused("server").contains("extended key usage"), "{}", refused("server"));
+    let rejected = |client: &str| handshake(certs, certs, client, "localhost").unwrap_err();
+    assert!(rejected("revoked").contains("Revoked"), "{}", rejected("revoked"));
+    assert!(rejected("expired").contains("xpired"), "{}", rejected("expired"));
+    assert!(rejected("server").contains("extended key usage"), "{}", rejected("server"));
     let other = handshake(certs, certs, "client.a", "example.org").unwrap_err();
     assert!(other.starts_with("client: ") && other.contains("not valid for name"), "{other}");
 
@@ -110,7 +110,7 @@ fn a_set_is_whole_and_each_client_is_accepted_or_refused_as_printed() {
 }
 
 #[test]
-fn clients_have_names_and_keys_are_their_owners_alone() {
+fn clients_have_identities_and_keys_are_private() {
     let dir = tempfile::tempdir().unwrap();
     let options = options(dir.path());
     make(&options).unwrap();
@@ -135,37 +135,37 @@ fn clients_have_names_and_keys_are_their_owners_alone() {
 }
 
 #[test]
-fn nothing_is_overwritten_unless_it_is_asked_for() {
+fn overwriting_requires_force() {
     let dir = tempfile::tempdir().unwrap();
     let options = options(dir.path());
     make(&options).unwrap();
     let ca = || fs::read_to_string(options.dir.join("ca.crt")).unwrap();
     let before = ca();
-    let refused = make(&options).unwrap_err().to_string();
-    assert!(refused.contains("--force") && refused.contains("ca.crt"), "{refused}");
+    let rejected = make(&options).unwrap_err().to_string();
+    assert!(rejected.contains("--force") && rejected.contains("ca.crt"), "{rejected}");
     assert_eq!(ca(), before);
-    // A second set beside the first one is no overwriting.
+    // Adding the untrusted set overwrites nothing.
     let beside = CertsOptions { wrong_ca: true, ..options.clone() };
     assert!(make(&beside).unwrap().contains("were kept"));
     assert_eq!(ca(), before);
     assert!(make(&beside).is_err(), "now both are there");
-    let anew = CertsOptions { force: true, ..options.clone() };
-    make(&anew).unwrap();
+    let forced = CertsOptions { force: true, ..options.clone() };
+    make(&forced).unwrap();
     assert_ne!(ca(), before);
 }
 
 #[test]
-fn each_file_of_a_former_set_is_kept_and_those_that_outlive_it_are_named() {
+fn any_existing_file_blocks_generation_and_stale_files_are_reported() {
     let dir = tempfile::tempdir().unwrap();
     let options = CertsOptions { wrong_ca: true, ..options(dir.path()) };
     for name in ["ca.key", "server.key", "client.b.key", "ca.crl", "wrong/ca.key"] {
         let path = options.dir.join(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(&path, "mine").unwrap();
-        let refused = make(&options).unwrap_err().to_string();
-        assert!(refused.contains(&format!("{name} already exists")), "{refused}");
-        let there = fs::read_dir(path.parent().unwrap()).unwrap();
-        let files = there.filter(|entry| entry.as_ref().unwrap().path().is_file());
+        let rejected = make(&options).unwrap_err().to_string();
+        assert!(rejected.contains(&format!("{name} already exists")), "{rejected}");
+        let existing = fs::read_dir(path.parent().unwrap()).unwrap();
+        let files = existing.filter(|entry| entry.as_ref().unwrap().path().is_file());
         assert_eq!((fs::read_to_string(&path).unwrap().as_str(), files.count()), ("mine", 1));
         fs::remove_file(&path).unwrap();
     }
@@ -178,12 +178,12 @@ fn each_file_of_a_former_set_is_kept_and_those_that_outlive_it_are_named() {
 }
 
 #[test]
-fn a_name_that_no_client_can_use_is_refused() {
+fn invalid_server_names_are_rejected() {
     let dir = tempfile::tempdir().unwrap();
     for name in ["bücher.example", "", "a b", "https://a.example", "a.example:8443", "*", "a.*"] {
         let options = CertsOptions { server_names: vec![name.to_owned()], ..options(dir.path()) };
-        let refused = make(&options).unwrap_err().to_string();
-        assert!(refused.contains(&format!("`{name}` is not a valid server name")), "{refused}");
+        let rejected = make(&options).unwrap_err().to_string();
+        assert!(rejected.contains(&format!("`{name}` is not a valid server name")), "{rejected}");
         assert!(!options.dir.exists(), "something was written");
     }
 }

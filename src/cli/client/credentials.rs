@@ -1,50 +1,48 @@
-//! The authority that the client trusts and its own certificate: files as `tidegate certs` writes
-//! them.
+//! Loads the test client's CA and certificate from files written by `tidegate certs`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::net::tls::{Certificate, CertificateFiles, MaterialError, OriginatePlan, Roots, Trust};
 use crate::cli::certs::file_name;
+use crate::net::tls::{Certificate, CertificateFiles, MaterialError, OriginatePlan, Roots, Trust};
 
 /// The files to read.
 #[derive(Clone, Debug)]
 pub struct Credentials {
-    /// Their directory.
+    /// The directory that contains the files.
     pub dir: PathBuf,
-    /// The client's identity: `dir`/`id`.crt and .key, as `tidegate certs` names them; `None`: no
-    /// certificate.
+    /// Selects the certificate and key in `dir` by client name. `None` means no client certificate.
     pub id: Option<String>,
-    /// Instead of `dir`/ca.crt.
+    /// Overrides `ca.crt` in `dir`.
     pub ca: Option<PathBuf>,
-    /// Instead of those of `id`: the certificate and its key.
+    /// Overrides the certificate and key selected by `id`.
     pub pair: Option<(PathBuf, PathBuf)>,
-    /// The name that the server must prove; `None`: the host that the client connects to.
+    /// The name for SNI and verification. Defaults to the target host.
     pub server_name: Option<String>,
 }
 
 /// Why the client cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum CredentialsError {
-    /// No file of such a client.
-    #[error("{} has no certificate for `{id}`; {}", .dir.display(), remedy(.there))]
+    /// The directory has no certificate for this client.
+    #[error("{} has no certificate for `{id}`; {}", .dir.display(), hint(.available))]
     UnknownClient {
         /// The client.
         id: String,
         /// The directory.
         dir: PathBuf,
         /// The clients that have files there.
-        there: Vec<String>,
+        available: Vec<String>,
     },
-    /// No directory.
+    /// The directory or its CA file does not exist.
     #[error(
         "{} does not exist; create it with `tidegate certs --dir {}`, choose another \
          directory with `--certs`, or disable TLS with `--plain`",
         .0.display(), .1.display()
     )]
     NoFiles(PathBuf, PathBuf),
-    /// A file cannot be used.
+    /// A file is unreadable or invalid.
     #[error(transparent)]
     File(#[from] MaterialError),
     /// TLS cannot be set up, for example because of the name.
@@ -53,10 +51,10 @@ pub enum CredentialsError {
 }
 
 impl Credentials {
-    /// Reads them.
+    /// Loads the files.
     ///
     /// # Errors
-    /// A file is not there, or holds something else.
+    /// A file is missing or invalid.
     pub fn read(self) -> Result<OriginatePlan, CredentialsError> {
         let ca = match self.ca {
             Some(ca) => ca,
@@ -73,11 +71,11 @@ impl Credentials {
             (None, None) => None,
             (None, Some(id)) => {
                 let file = |stem: &str, end| self.dir.join(format!("{stem}.{end}"));
-                // The second is for files that others have named.
+                // The unencoded name covers files that another tool created.
                 let stems = [file_name::stem(&id), id.clone()];
                 let Some(stem) = stems.iter().find(|stem| file(stem, "crt").exists()) else {
-                    let there = clients_in(&self.dir);
-                    return Err(CredentialsError::UnknownClient { id, dir: self.dir, there });
+                    let available = clients_in(&self.dir);
+                    return Err(CredentialsError::UnknownClient { id, dir: self.dir, available });
                 };
                 Some((file(stem, "crt"), file(stem, "key")))
             }
@@ -104,9 +102,10 @@ fn clients_in(dir: &Path) -> Vec<String> {
     names
 }
 
-fn remedy(there: &[String]) -> String {
-    match there {
-        [] => "create one with `tidegate certs`, or choose another directory with `--certs`".to_owned(),
-        there => format!("available: {}", there.join(", ")),
+fn hint(available: &[String]) -> String {
+    match available {
+        [] => "create one with `tidegate certs`, or choose another directory with `--certs`"
+            .to_owned(),
+        available => format!("available: {}", available.join(", ")),
     }
 }

@@ -1,5 +1,5 @@
-//! `tidegate client`: sends a line now and then and prints the answer, so that clients with
-//! different rights can be watched side by side.
+//! `tidegate client`: periodically sends a line and prints the reply, so that clients with
+//! different permissions can be compared side by side.
 
 mod credentials;
 mod disconnect;
@@ -25,45 +25,44 @@ use crate::base::text::masked;
 use crate::base::{Endpoint, Host, time};
 use crate::net::tls::{OriginatePlan, Originator};
 
-/// A connection, TLS included, must be there within this.
+/// Time allowed for connecting, including the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// An answer must be there within this.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Before the next connection.
+/// Time allowed for each reply.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+/// Delay before reconnecting.
 const RECONNECT_DELAY: Duration = Duration::from_millis(500);
-/// At most this much of a received line is read.
-const LONGEST_LINE: u64 = 64 * 1024;
-/// How backends begin their answers.
+/// Maximum length of a received line.
+const MAX_LINE_LENGTH: u64 = 64 * 1024;
+/// Prefix of the test backend's replies.
 const REPLY: &str = "Reply from upstream ";
 
-/// What the client does.
+/// The settings of a test client.
 #[derive(Clone, Debug)]
 pub struct ClientOptions {
     /// The server: a rule, or a backend.
     pub connect: Endpoint,
     /// The client's name, in the lines that it sends and prints.
     pub name: String,
-    /// `None`: in the clear.
+    /// TLS settings, or `None` for plaintext.
     pub tls: Option<OriginatePlan>,
-    /// How many lines; a connection that comes to nothing counts as one. `None`: until stopped.
+    /// Number of lines to send, or `None` for no limit. A failed connection counts as one line.
     pub count: Option<u64>,
-    /// Rest between an answer and the next line, in milliseconds.
+    /// Delay between a reply and the next line, in milliseconds.
     pub interval: RangeInclusive<u64>,
 }
 
-/// Runs until `stopped`, or until all lines are sent and answered; `print` gets a line for each
-/// event.
+/// Runs until all lines are sent or `stopped` resolves. Calls `print` with a line for each event.
 ///
 /// # Errors
-/// TLS cannot be set up as `options` has it.
+/// The TLS options are invalid.
 pub async fn run(
     options: &ClientOptions,
     stopped: impl Future<Output = ()>,
     print: &(dyn Fn(&str) + Sync),
 ) -> Result<Summary, CredentialsError> {
     let originator = options.tls.as_ref().map(|plan| Originator::new(plan, &options.connect));
-    if let Some(fault) = originator.as_ref().and_then(Originator::fault) {
-        return Err(CredentialsError::Setup(fault.to_string()));
+    if let Some(error) = originator.as_ref().and_then(Originator::fault) {
+        return Err(CredentialsError::Setup(error.to_string()));
     }
     let mut client = Client {
         options,
@@ -96,7 +95,7 @@ struct Connection {
     state: String,
 }
 
-/// With TLS or without.
+/// A plaintext or TLS stream.
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
@@ -110,9 +109,9 @@ impl Client<'_> {
             if self.used == before {
                 self.used += 1;
             }
-            let came_to_nothing = self.summary.replies() == replies;
-            let why = disconnect.describe(self.options, came_to_nothing);
-            self.summary.ended(&why, came_to_nothing);
+            let no_reply = self.summary.replies() == replies;
+            let why = disconnect.describe(self.options, no_reply);
+            self.summary.ended(&why, no_reply);
             if self.is_done() {
                 self.print(&why);
                 return;
@@ -131,36 +130,37 @@ impl Client<'_> {
         (self.print)(&format!("{}  {what}", self.options.name));
     }
 
-    /// Runs one connection to its end. `Ok`: all lines are answered.
+    /// Runs one connection. Returns `Ok` once the last line has its reply.
     async fn run_connection(&mut self) -> Result<(), Disconnect> {
         let connecting = timeout(CONNECT_TIMEOUT, self.connect()).await;
         let Connection { mut stream, state } =
-            connecting.map_err(|_| Disconnect::NoConnection)??;
-        // In TLS 1.3 a server may still refuse us: only an answer shows that it has taken us.
+            connecting.map_err(|_| Disconnect::ConnectTimeout)??;
+        // In TLS 1.3 the server can still reject the client, so report the connection only after
+        // the first reply.
         let mut unprinted = Some(state);
         loop {
             self.used += 1;
             self.summary.sent += 1;
             let number = self.summary.sent;
             let text = format!("hello {number} from {}", self.options.name);
-            let began = time::now();
-            let answer = async {
+            let started = time::now();
+            let reply = async {
                 stream.write_all(format!("{text}\n").as_bytes()).await?;
                 stream.flush().await?;
-                answer(&mut stream, &text, &|other| self.print(&format!("      {other}"))).await
+                reply(&mut stream, &text, &|other| self.print(&format!("      {other}"))).await
             };
-            let answer = match timeout(ANSWER_TIMEOUT, answer).await {
-                Ok(answer) => answer?,
-                Err(_) => return Err(Disconnect::NoAnswer),
+            let reply = match timeout(REPLY_TIMEOUT, reply).await {
+                Ok(reply) => reply?,
+                Err(_) => return Err(Disconnect::ReplyTimeout),
             };
-            let took = time::now() - began;
+            let took = time::now() - started;
             if let Some(state) = unprinted.take() {
                 self.print(&state);
             }
-            self.print(&format!("#{number}  {}  {}", summary::ms(took), masked(&answer)));
-            self.summary.replied(upstream(&answer, &text), took);
+            self.print(&format!("#{number}  {}  {}", summary::ms(took), masked(&reply)));
+            self.summary.replied(upstream(&reply, &text), took);
             if self.is_done() {
-                // Whether the server still receives the end makes no difference.
+                // A failed shutdown does not affect the result.
                 let _ = timeout(RECONNECT_DELAY, stream.shutdown()).await;
                 return Ok(());
             }
@@ -168,7 +168,7 @@ impl Client<'_> {
         }
     }
 
-    /// Waits until the next line is due, and returns at once when the connection ends meanwhile.
+    /// Waits until the next line is due. Returns early if the connection closes.
     async fn pause(&self, stream: &mut BufReader<Box<dyn Stream>>) -> Result<(), Disconnect> {
         let length = Duration::from_millis(rand::random_range(self.options.interval.clone()));
         let over = tokio::time::sleep(length);
@@ -178,8 +178,8 @@ impl Client<'_> {
                 () = &mut over => return Ok(()),
                 more = stream.fill_buf() => if more?.is_empty() { return Err(Disconnect::Closed) },
             }
-            let line = timeout(ANSWER_TIMEOUT, read_line(stream)).await;
-            let line = line.map_err(|_| Disconnect::NoAnswer)??;
+            let line = timeout(REPLY_TIMEOUT, read_line(stream)).await;
+            let line = line.map_err(|_| Disconnect::ReplyTimeout)??;
             self.print(&format!("      {}", masked(&line)));
         }
     }
@@ -191,21 +191,21 @@ impl Client<'_> {
             Host::Name(name) => TcpStream::connect((&**name, to.port)).await,
         };
         let stream = stream.map_err(Disconnect::Connect)?;
-        // A line must not wait for the acknowledgement of the one before.
+        // Do not let Nagle's algorithm delay a line.
         let _ = stream.set_nodelay(true);
         let Some(originator) = &self.originator else {
             let state = format!("connected to {to}, plaintext");
             return Ok(Connection { stream: BufReader::new(Box::new(stream)), state });
         };
         let begun = originator.begin(stream);
-        let shaking = begun.map_err(|fault| Disconnect::Tls(io::Error::other(fault)))?;
-        let stream = shaking.await.map_err(Disconnect::Tls)?;
-        let agreed = stream.get_ref().1;
-        let version = match agreed.protocol_version() {
+        let handshake = begun.map_err(|error| Disconnect::Tls(io::Error::other(error)))?;
+        let stream = handshake.await.map_err(Disconnect::Tls)?;
+        let session = stream.get_ref().1;
+        let version = match session.protocol_version() {
             Some(ProtocolVersion::TLSv1_3) => "TLS 1.3",
             _ => "TLS 1.2",
         };
-        let kind = match agreed.handshake_kind() {
+        let kind = match session.handshake_kind() {
             Some(HandshakeKind::Resumed) => "session resumed",
             _ => "new session",
         };
@@ -214,9 +214,8 @@ impl Client<'_> {
     }
 }
 
-/// Reads until the line that answers `text`: one that names an upstream, or echoes it. Other lines
-/// are printed.
-async fn answer(
+/// Reads until a line names an upstream or echoes `text`, and prints any other lines.
+async fn reply(
     stream: &mut BufReader<Box<dyn Stream>>,
     text: &str,
     print: &(dyn Fn(&str) + Sync),
@@ -232,14 +231,14 @@ async fn answer(
 
 async fn read_line(stream: &mut BufReader<Box<dyn Stream>>) -> Result<String, Disconnect> {
     let mut line = Vec::new();
-    if stream.take(LONGEST_LINE).read_until(b'\n', &mut line).await? == 0 {
+    if stream.take(MAX_LINE_LENGTH).read_until(b'\n', &mut line).await? == 0 {
         return Err(Disconnect::Closed);
     }
     Ok(String::from_utf8_lossy(&line).trim_end_matches(['\r', '\n']).to_owned())
 }
 
-/// The name of the upstream that answered.
-fn upstream<'a>(answer: &'a str, text: &str) -> Option<&'a str> {
-    let name = answer.strip_prefix(REPLY)?;
+/// Extracts the upstream's name from a reply.
+fn upstream<'a>(reply: &'a str, text: &str) -> Option<&'a str> {
+    let name = reply.strip_prefix(REPLY)?;
     Some(name.strip_suffix(text).map_or(name, |name| name.trim_end_matches([':', ' '])))
 }

@@ -4,19 +4,19 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::{Duration, Instant};
 
-/// Counts, and the latencies of answers.
+/// Counters and reply latencies.
 #[derive(Clone, Debug)]
 pub struct Summary {
     name: String,
-    began: Instant,
-    lasted: Duration,
+    started: Instant,
+    duration: Duration,
     /// Lines sent.
     pub sent: u64,
     /// Connections after the first.
     pub reconnects: u64,
-    /// Answers by upstream.
+    /// Replies by upstream.
     upstreams: BTreeMap<String, u64>,
-    /// Connections that brought no answer, by reason.
+    /// Connections that ended without a reply, by reason.
     refusals: BTreeMap<String, u64>,
     latencies: Vec<Duration>,
 }
@@ -25,8 +25,8 @@ impl Summary {
     pub(super) fn begin(name: &str, now: Instant) -> Self {
         Summary {
             name: name.to_owned(),
-            began: now,
-            lasted: Duration::ZERO,
+            started: now,
+            duration: Duration::ZERO,
             sent: 0,
             reconnects: 0,
             upstreams: BTreeMap::new(),
@@ -41,27 +41,27 @@ impl Summary {
         self.latencies.push(took);
     }
 
-    pub(super) fn ended(&mut self, why: &str, came_to_nothing: bool) {
-        if came_to_nothing {
+    pub(super) fn ended(&mut self, why: &str, no_reply: bool) {
+        if no_reply {
             *self.refusals.entry(why.to_owned()).or_default() += 1;
         }
     }
 
     pub(super) fn end(&mut self, now: Instant) {
-        self.lasted = now.saturating_duration_since(self.began);
+        self.duration = now.saturating_duration_since(self.started);
     }
 
-    /// Answers.
+    /// The number of replies.
     pub fn replies(&self) -> u64 {
         self.latencies.len() as u64
     }
 
-    /// Answers by upstream.
+    /// Replies by upstream.
     pub fn upstreams(&self) -> &BTreeMap<String, u64> {
         &self.upstreams
     }
 
-    /// Connections that brought no answer, by reason.
+    /// Connections that ended without a reply, by reason.
     pub fn refusals(&self) -> &BTreeMap<String, u64> {
         &self.refusals
     }
@@ -71,7 +71,7 @@ impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let refusals: u64 = self.refusals.values().sum();
         let Summary { name, sent, reconnects, .. } = self;
-        let seconds = self.lasted.as_secs_f64();
+        let seconds = self.duration.as_secs_f64();
         writeln!(f, "{name}: {seconds:.1} s")?;
         writeln!(f, "  sent        {sent}")?;
         writeln!(f, "  replies     {}", self.replies())?;
@@ -85,10 +85,10 @@ impl fmt::Display for Summary {
         writeln!(f, "  reconnects  {reconnects}")?;
         let mut latencies = self.latencies.clone();
         latencies.sort();
-        if let (Some(least), Some(most)) = (latencies.first(), latencies.last()) {
+        if let (Some(min), Some(max)) = (latencies.first(), latencies.last()) {
             let median = latencies[latencies.len() / 2];
-            let [least, median, most] = [*least, median, *most].map(ms);
-            writeln!(f, "  latency     min {least}, median {median}, max {most}")?;
+            let [min, median, max] = [*min, median, *max].map(ms);
+            writeln!(f, "  latency     min {min}, median {median}, max {max}")?;
         }
         Ok(())
     }

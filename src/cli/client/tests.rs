@@ -1,4 +1,4 @@
-//! The client on real sockets.
+//! Tests of the client over real sockets.
 
 use std::future::pending;
 use std::path::Path;
@@ -8,9 +8,9 @@ use tokio::net::TcpListener;
 
 use super::*;
 use crate::base::drain::{DrainSignal, drain_signal};
-use crate::net::tls::CertificateFiles;
 use crate::cli::backend_server::{Backend, Mode, terminator};
 use crate::cli::certs;
+use crate::net::tls::CertificateFiles;
 
 const DEADLINE: Duration = Duration::from_secs(20);
 
@@ -63,7 +63,7 @@ fn credentials(dir: &Path, id: Option<&str>) -> Credentials {
 }
 
 #[tokio::test]
-async fn lines_are_answered_and_counted_by_upstream() {
+async fn replies_are_counted_by_upstream() {
     let (connect, _signal) = serve(Backend::quiet("b1", Mode::Lines)).await;
     let (printed, summary) = run_all(&options(connect.clone(), 3)).await;
     assert_eq!(printed[0], format!("client.a  connected to {connect}, plaintext"));
@@ -79,7 +79,7 @@ async fn lines_are_answered_and_counted_by_upstream() {
 }
 
 #[tokio::test]
-async fn an_echo_answers_as_well_and_its_greeting_is_no_second_answer() {
+async fn echo_server_yields_one_reply_per_line() {
     let (connect, _signal) = serve(Backend::quiet("b1", Mode::Echo { greet: true })).await;
     let (_, summary) = run_all(&options(connect, 3)).await;
     assert_eq!((summary.sent, summary.replies()), (3, 3));
@@ -87,7 +87,7 @@ async fn an_echo_answers_as_well_and_its_greeting_is_no_second_answer() {
 }
 
 #[tokio::test]
-async fn a_connection_that_ends_is_reported_and_made_anew() {
+async fn closed_connection_is_reported_and_reopened() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let connect = listener.local_addr().unwrap().into();
     tokio::spawn(async move {
@@ -104,21 +104,23 @@ async fn a_connection_that_ends_is_reported_and_made_anew() {
     let ended = "client.a  the server closed the connection; reconnecting in 500 ms";
     assert!(printed.iter().any(|line| line == ended), "{printed:?}");
     assert_eq!((summary.sent, summary.replies(), summary.reconnects), (2, 2, 1));
-    assert!(summary.refusals().is_empty(), "it had answered");
+    assert!(summary.refusals().is_empty(), "the server replied before closing");
 }
 
 #[tokio::test]
-async fn a_closed_port_counts_as_a_try() {
+async fn refused_connection_counts_as_one_line() {
     let free = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
     let (printed, summary) = run_all(&options(free.into(), 1)).await;
-    let want = format!("client.a  connection to {free} refused; check that the node is running and the port \
-         is correct");
+    let want = format!(
+        "client.a  connection to {free} refused; check that the node is running and the port \
+         is correct"
+    );
     assert_eq!(printed, [want]);
     assert_eq!((summary.sent, summary.replies(), summary.refusals().len()), (0, 0, 1));
 }
 
 #[tokio::test]
-async fn a_stop_ends_it_with_what_there_is() {
+async fn stop_returns_the_summary_so_far() {
     let (connect, _signal) = serve(Backend::quiet("b1", Mode::Lines)).await;
     let options = ClientOptions { count: None, ..options(connect, 0) };
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
@@ -134,7 +136,7 @@ async fn a_stop_ends_it_with_what_there_is() {
 }
 
 #[tokio::test]
-async fn refusals_of_tls_are_explained() {
+async fn tls_failures_are_explained() {
     let dir = tempfile::tempdir().unwrap();
     let certs = dir.path();
     make_certs(certs);
@@ -181,16 +183,19 @@ async fn refusals_of_tls_are_explained() {
     let (printed, _) = run_all(&ClientOptions { tls, ..options(plain, 1) }).await;
     assert!(printed[0].contains("does not use TLS on this port; try `--plain`"), "{printed:?}");
     let (printed, _) = run_all(&options(connect.clone(), 1)).await;
-    // What comes first is the alert, which is no line.
+    // The TLS alert arrives first and is printed as an unrelated line.
     assert!(printed.last().unwrap().contains("(omit `--plain`)"), "{printed:?}");
 }
 
 #[test]
-fn missing_files_are_reported_with_those_that_are_there() {
+fn missing_file_error_lists_the_available_clients() {
     let dir = tempfile::tempdir().unwrap();
     let certs = dir.path().join("certs");
     let none = credentials(&certs, Some("client.a")).read().unwrap_err().to_string();
-    assert!(none.contains("`tidegate certs --dir ") && none.contains("ca.crt does not exist;"), "{none}");
+    assert!(
+        none.contains("`tidegate certs --dir ") && none.contains("ca.crt does not exist;"),
+        "{none}"
+    );
     make_certs(&certs);
     let nobody = credentials(&certs, Some("client.z")).read().unwrap_err().to_string();
     assert!(nobody.contains("no certificate for `client.z`"), "{nobody}");

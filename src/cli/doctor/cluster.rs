@@ -1,19 +1,19 @@
-//! The cluster, as the node sees it.
+//! Checks of the cluster, from the queried node's point of view.
 
-use super::{Facts, Finding, Found, Running, shell};
+use super::{CheckResult, Facts, Finding, Running, shell_quote};
 use crate::admin::api_types::{AbsentLink, PeerLink};
 use crate::admin::humanize;
 
-/// Clocks further apart than this make logs and times of bans hard to compare.
-const MOST_APART_MS: u64 = 1000;
+/// Maximum clock skew. Beyond it, logs and ban times are hard to compare.
+const MAX_CLOCK_SKEW_MS: u64 = 1000;
 
-pub(super) fn gossip(facts: &Facts) -> Found {
+pub(super) fn gossip(facts: &Facts) -> CheckResult {
     let status = &facts.node.as_ref().map_err(Clone::clone)?.status;
     let Some(gossip) = &status.gossip else { return Ok(Vec::new()) };
-    // One that is not let in is alone for that reason.
+    // A node that cannot join is alone as a consequence, so report only the cause.
     let alone = gossip.alone.as_ref().filter(|_| gossip.fault.is_none());
     let alone_effect = "the node does not share limits, bans or health status with its peers";
-    let said = [
+    let problems = [
         (gossip.fault.as_ref(), "the node cannot join the cluster", alone_effect),
         (alone, "the node receives no messages from its peers", alone_effect),
         (
@@ -36,10 +36,10 @@ pub(super) fn gossip(facts: &Facts) -> Found {
             ..Finding::default()
         })
     };
-    Ok(said.into_iter().filter_map(finding).collect())
+    Ok(problems.into_iter().filter_map(finding).collect())
 }
 
-pub(super) fn members(facts: &Facts) -> Found {
+pub(super) fn members(facts: &Facts) -> CheckResult {
     let node = facts.node.as_ref().map_err(Clone::clone)?;
     let members = &node.members.members;
     let absent = node.peers.as_ref().map_or(&[][..], |links| &links.absent);
@@ -47,19 +47,22 @@ pub(super) fn members(facts: &Facts) -> Found {
     for member in members.iter().filter(|member| member.state == "failed") {
         let who = format!("{} at {} has failed", member.name, member.address);
         let link = absent.iter().find(|link| link.failed && link.address == member.address);
-        found.push(absence(&who, &member.address, link, node));
+        found.push(diagnose_absent_peer(&who, &member.address, link, node));
     }
-    // A name may lead to more addresses than there are nodes: one is missed when there is something, or
-    // when nobody else is there.
+    // A seed hostname may resolve to more addresses than there are nodes. Report an address only if
+    // it shows signs of life or this node has no peers.
     let alone = node.status.gossip.as_ref().is_some_and(|gossip| gossip.alone.is_some());
-    let strangers = absent.iter().filter(|link| !link.failed);
-    for link in strangers.filter(|link| alone || hears(link) || link.fault.is_none()) {
+    let non_members = absent.iter().filter(|link| !link.failed);
+    for link in non_members.filter(|link| alone || recently_heard(link) || link.fault.is_none()) {
         let who = format!("{} is listed in `cluster.peers` but is not a member", link.address);
-        found.push(absence(&who, &link.address, Some(link), node));
+        found.push(diagnose_absent_peer(&who, &link.address, Some(link), node));
     }
     for member in members.iter().filter(|member| member.duplicate_name && !member.own) {
         found.push(Finding {
-            measured: format!("{} uses the name {}, which another node also uses", member.address, member.name),
+            measured: format!(
+                "{} uses the name {}, which another node also uses",
+                member.address, member.name
+            ),
             needed: "a unique `cluster.node_name`".to_owned(),
             why: "the logs, votes and metrics of the two nodes are indistinguishable".to_owned(),
             command: "tidegate members".to_owned(),
@@ -69,7 +72,7 @@ pub(super) fn members(facts: &Facts) -> Found {
     Ok(found)
 }
 
-pub(super) fn config_drift(facts: &Facts) -> Found {
+pub(super) fn config_drift(facts: &Facts) -> CheckResult {
     let node = facts.node.as_ref().map_err(Clone::clone)?;
     let peers: Vec<_> = node.members.drifting_peers().map(|peer| peer.name.clone()).collect();
     if peers.is_empty() {
@@ -86,20 +89,25 @@ pub(super) fn config_drift(facts: &Facts) -> Found {
     }])
 }
 
-/// A node that is cut off tries to come back, every ten seconds at least.
-fn hears(link: &AbsentLink) -> bool {
+/// Whether datagrams arrived recently. A partitioned node tries to rejoin at least every 10 s.
+fn recently_heard(link: &AbsentLink) -> bool {
     link.heard_s.is_some_and(|since| since < 15.0)
 }
 
-/// What is known of a peer that is no member, and what to do about it; `link`: what was tried, which
-/// nodes of older versions do not tell.
-fn absence(who: &str, address: &str, link: Option<&AbsentLink>, node: &Running) -> Finding {
+/// Diagnoses a peer that is not an active member. `link` has the probe results, which older nodes
+/// do not report.
+fn diagnose_absent_peer(
+    who: &str,
+    address: &str,
+    link: Option<&AbsentLink>,
+    node: &Running,
+) -> Finding {
     let own = node.status.gossip.as_ref().map_or("", |gossip| &gossip.address);
     let (own, peer) = (split(own), split(address));
-    let there = |command: &str| format!("ssh {} {command}", shell(peer.0));
+    let on_peer = |command: &str| format!("ssh {} {command}", shell_quote(peer.0));
     let firewall = "the peer is running, so a firewall is the likely cause. This command allows the UDP \
          traffic";
-    let status = there("systemctl status tidegate");
+    let status = on_peer("systemctl status tidegate");
     let share = match link {
         Some(AbsentLink { failed: false, .. }) => {
             "this node does not share limits, bans or health status with it"
@@ -112,19 +120,19 @@ fn absence(who: &str, address: &str, link: Option<&AbsentLink>, node: &Running) 
                  blocked";
             (String::new(), "", format!("{share}. {why}"), status)
         }
-        Some(AbsentLink { rejected: Some(rejected), .. }) if link.is_some_and(hears) => (
+        Some(AbsentLink { rejected: Some(rejected), .. }) if link.is_some_and(recently_heard) => (
             format!(": {rejected}"),
             "the same keys and label on all nodes",
             "the peer is running, but each node drops the other's messages".to_owned(),
-            there("tidegate status"),
+            on_peer("tidegate status"),
         ),
         Some(AbsentLink { hangs: true, .. }) => (
             ": its host accepts TCP connections, but the node does not respond".to_owned(),
             "",
             format!("its process is hung: {share}"),
-            there("systemctl restart tidegate"),
+            on_peer("systemctl restart tidegate"),
         ),
-        Some(link) if hears(link) => {
+        Some(link) if recently_heard(link) => {
             let stream = match &link.fault {
                 None => "TCP connections to it succeed".to_owned(),
                 Some(fault) => format!("TCP connections to it fail ({fault})"),
@@ -136,10 +144,10 @@ fn absence(who: &str, address: &str, link: Option<&AbsentLink>, node: &Running) 
                 ),
                 "UDP to the peer",
                 firewall.to_owned(),
-                there(&open("udp", own.0, peer.1)),
+                on_peer(&allow_command("udp", own.0, peer.1)),
             )
         }
-        // Nobody answers what it cannot open.
+        // A node does not reply to datagrams that it cannot decrypt.
         Some(AbsentLink { fault: None, failed: false, .. }) => (
             ": TCP connections to it succeed, but no UDP datagrams arrive from it".to_owned(),
             "the same keys and label on both nodes, and UDP from the peer",
@@ -147,15 +155,15 @@ fn absence(who: &str, address: &str, link: Option<&AbsentLink>, node: &Running) 
                 "the peer is running. Its log shows whether `cluster.keys_file` or \
                  `cluster.label` differs. If both match, allow UDP through the firewall with: \
                  {}",
-                open("udp", peer.0, own.1)
+                allow_command("udp", peer.0, own.1)
             ),
-            there("journalctl -u tidegate -n 50"),
+            on_peer("journalctl -u tidegate -n 50"),
         ),
         Some(AbsentLink { fault: None, .. }) => (
             ": TCP connections to it succeed, but no UDP datagrams arrive from it".to_owned(),
             "UDP from the peer",
             firewall.to_owned(),
-            open("udp", peer.0, own.1),
+            allow_command("udp", peer.0, own.1),
         ),
         Some(AbsentLink { refused: true, .. }) => (
             ": its host is reachable, but no node is listening".to_owned(),
@@ -164,16 +172,17 @@ fn absence(who: &str, address: &str, link: Option<&AbsentLink>, node: &Running) 
             status,
         ),
         Some(AbsentLink { fault: Some(fault), .. }) => (
-            format!(
-                ": no UDP datagrams arrive from it, and TCP connections to it fail ({fault})"
-            ),
+            format!(": no UDP datagrams arrive from it, and TCP connections to it fail ({fault})"),
             "",
             format!("its host is down or unreachable from this one: {share}"),
             status,
         ),
     };
-    let needed =
-        if needed.is_empty() { "a node that is alive or has left gracefully (`tidegate leave`)" } else { needed };
+    let needed = if needed.is_empty() {
+        "a node that is alive or has left gracefully (`tidegate leave`)"
+    } else {
+        needed
+    };
     Finding {
         measured: format!("{who}{measured}"),
         needed: needed.to_owned(),
@@ -183,9 +192,13 @@ fn absence(who: &str, address: &str, link: Option<&AbsentLink>, node: &Running) 
     }
 }
 
-/// The command that lets `protocol` in, on the machine where it is typed.
-fn open(protocol: &str, from: &str, port: &str) -> String {
-    format!("iptables -I INPUT -p {protocol} -s {} --dport {} -j ACCEPT", shell(from), shell(port))
+/// Builds the command that allows `protocol` through the local firewall.
+fn allow_command(protocol: &str, from: &str, port: &str) -> String {
+    format!(
+        "iptables -I INPUT -p {protocol} -s {} --dport {} -j ACCEPT",
+        shell_quote(from),
+        shell_quote(port)
+    )
 }
 
 /// Host and port of an address.
@@ -194,21 +207,21 @@ fn split(address: &str) -> (&str, &str) {
     (host.trim_matches(['[', ']']), port)
 }
 
-/// Datagrams and streams between this node and each peer, both ways.
-pub(super) fn peers(facts: &Facts) -> Found {
+/// Checks UDP and TCP connectivity to and from each peer.
+pub(super) fn peers(facts: &Facts) -> CheckResult {
     let node = facts.node.as_ref().map_err(Clone::clone)?;
     let Some(gossip) = &node.status.gossip else { return Ok(Vec::new()) };
     let links = links(node)?;
-    // Each peer is probed in its turn, and answers.
-    let patience = 30.0 + 4.0 * links.len() as f64;
-    let silent = |since: Option<f64>| since.is_none_or(|since| since > patience);
+    // Peers are probed in rotation, so the expected silence grows with the cluster size.
+    let max_silence = 30.0 + 4.0 * links.len() as f64;
+    let silent = |since: Option<f64>| since.is_none_or(|since| since > max_silence);
     let mut found = Vec::new();
     for link in links {
         let (own, peer) = (split(&gossip.address), split(&link.address));
         let member = node.members.members.iter().find(|member| member.name == link.node);
-        let known =
-            node.status.uptime_s > patience && member.is_none_or(|one| one.since_s > patience);
-        let there = |command: String| format!("ssh {} {command}", shell(peer.0));
+        let known = node.status.uptime_s > max_silence
+            && member.is_none_or(|one| one.since_s > max_silence);
+        let on_peer = |command: String| format!("ssh {} {command}", shell_quote(peer.0));
         let mut add = |measured: String, needed: &str, command: String| {
             found.push(Finding {
                 measured: format!("{measured} ({} at {})", link.node, link.address),
@@ -221,28 +234,28 @@ pub(super) fn peers(facts: &Facts) -> Found {
                 ..Finding::default()
             });
         };
-        // What was tried just now; a node of an older version has only what it remembers.
+        // Prefer the result of the active probe. Older nodes report only the last contact.
         let cut = |came: Option<bool>, since| came.map_or(known && silent(since), |came| !came);
         if cut(link.reached_back, link.heard_s) {
             let what = "no UDP datagrams arrive from the peer".to_owned();
-            add(what, "UDP from the peer", open("udp", peer.0, own.1));
+            add(what, "UDP from the peer", allow_command("udp", peer.0, own.1));
         }
         if (link.asked || link.reached.is_some()) && cut(link.reached, link.hears_s) {
             let what = "no UDP datagrams from this node reach the peer".to_owned();
-            add(what, "UDP to the peer", there(open("udp", own.0, peer.1)));
+            add(what, "UDP to the peer", on_peer(allow_command("udp", own.0, peer.1)));
         }
         if let Some(fault) = &link.fault {
             add(
                 format!("no TCP connection to the peer: {fault}"),
                 "TCP to the peer",
-                there(open("tcp", own.0, peer.1)),
+                on_peer(allow_command("tcp", own.0, peer.1)),
             );
         }
         if let Some(fault) = &link.fault_back {
             add(
                 format!("no TCP connection from the peer: {fault}"),
                 "TCP from the peer",
-                open("tcp", peer.0, own.1),
+                allow_command("tcp", peer.0, own.1),
             );
         }
     }
@@ -255,27 +268,33 @@ pub(super) fn peers(facts: &Facts) -> Found {
 
 fn links(node: &Running) -> Result<&[PeerLink], String> {
     let links = node.peers.as_ref().map(|links| &*links.peers);
-    links.ok_or_else(|| "the node does not report peer connectivity and may run an older version".to_owned())
+    links.ok_or_else(|| {
+        "the node does not report peer connectivity and may run an older version".to_owned()
+    })
 }
 
-pub(super) fn peer_clocks(facts: &Facts) -> Found {
+pub(super) fn peer_clocks(facts: &Facts) -> CheckResult {
     let node = facts.node.as_ref().map_err(Clone::clone)?;
     if node.status.gossip.is_none() {
         return Ok(Vec::new());
     }
     let finding = |link: &PeerLink| {
-        let ahead = link.clock_ahead_ms.filter(|ahead| ahead.unsigned_abs() > MOST_APART_MS)?;
+        let ahead = link.clock_ahead_ms.filter(|ahead| ahead.unsigned_abs() > MAX_CLOCK_SKEW_MS)?;
         let side = if ahead > 0 { "ahead of" } else { "behind" };
-        // Whose clock follows no other is the one that is wrong.
+        // If the local clock is synchronized, the peer's clock is the wrong one.
         let command = match facts.clock_synchronised {
             Some(true) => {
-                format!("ssh {} timedatectl set-ntp true", shell(split(&link.address).0))
+                format!("ssh {} timedatectl set-ntp true", shell_quote(split(&link.address).0))
             }
             _ => "timedatectl set-ntp true".to_owned(),
         };
         Some(Finding {
-            measured: format!("the clock of {} is {} ms {side} this node's", link.node, ahead.unsigned_abs()),
-            needed: format!("{MOST_APART_MS} ms or less"),
+            measured: format!(
+                "the clock of {} is {} ms {side} this node's",
+                link.node,
+                ahead.unsigned_abs()
+            ),
+            needed: format!("{MAX_CLOCK_SKEW_MS} ms or less"),
             why: "conflicting overrides are resolved by timestamp, and logs from different \
                  nodes will not line up"
                 .to_owned(),

@@ -1,17 +1,17 @@
-//! `tidegate doctor`: what is wrong with this machine and the cluster.
+//! Arguments and output of `tidegate doctor`.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::Args;
 use crate::admin::{Client, ClientError};
 use crate::cli::doctor::{self, Facts, Running};
+use clap::Args;
 
-use crate::cli::console::{Fault, block_on, failed, print};
 use crate::cli::admin_api::{Format, JsonArgs, NodeArgs, client};
+use crate::cli::console::{CliError, block_on, failed, print};
 
-/// Where a configuration is looked for when none is named.
-const USUAL: [&str; 2] = ["lb.yaml", "/etc/tidegate/lb.yaml"];
+/// Configuration files to try, in order, if `--config` is absent.
+const DEFAULT_PATHS: [&str; 2] = ["lb.yaml", "/etc/tidegate/lb.yaml"];
 
 #[derive(Args, Clone, Debug)]
 pub(in crate::cli) struct DoctorArgs {
@@ -27,12 +27,13 @@ pub(in crate::cli) struct DoctorArgs {
     _json: JsonArgs,
 }
 
-pub(in crate::cli) fn run(args: &DoctorArgs) -> Result<ExitCode, Fault> {
-    let usual = || USUAL.iter().map(Path::new).find(|path| path.exists()).map(Path::to_owned);
-    let file = args.config.clone().or_else(usual);
+pub(in crate::cli) fn run(args: &DoctorArgs) -> Result<ExitCode, CliError> {
+    let default_path =
+        || DEFAULT_PATHS.iter().map(Path::new).find(|path| path.exists()).map(Path::to_owned);
+    let file = args.config.clone().or_else(default_path);
     let client = client(&args.node)?;
-    let node = block_on(ask(&client))?.map_err(|error| error.to_string());
-    let report = doctor::examine(&Facts::gather(file.as_deref(), node));
+    let node = block_on(fetch_views(&client))?.map_err(|error| error.to_string());
+    let report = doctor::run_checks(&Facts::gather(file.as_deref(), node));
     print(&match args.format {
         Format::Table => report.text(),
         Format::Json => serde_json::to_string_pretty(&report).map_err(failed)? + "\n",
@@ -40,8 +41,8 @@ pub(in crate::cli) fn run(args: &DoctorArgs) -> Result<ExitCode, Fault> {
     Ok(if report.ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// What the node says.
-async fn ask(client: &Client) -> Result<Running, ClientError> {
+/// Fetches the admin API views that the checks need.
+async fn fetch_views(client: &Client) -> Result<Running, ClientError> {
     Ok(Running {
         status: client.view("/api/v1/status").await?.1,
         members: client.view("/api/v1/members").await?.1,

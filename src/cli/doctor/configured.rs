@@ -1,66 +1,66 @@
-//! What the configuration's file means for the machine.
+//! Extracts the settings that the host checks need from the configuration file.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use crate::base::time;
+use crate::cli::check::unwritable;
 use crate::config::{self, Plan};
 use crate::net::disk_space;
 use crate::net::tls::Expiring;
-use crate::cli::check::unwritable;
 use crate::proxy::AccessLogOutput;
 use crate::proxy::http_plan::HttpPlan;
 
-/// The file, as far as it can be used.
+/// The result of loading the configuration file.
 #[derive(Clone, Debug)]
 pub enum FileState {
-    /// There is none.
+    /// No file was found.
     Missing,
-    /// It has faults: its name, and how many.
-    Faulty(String, usize),
-    /// It is good.
-    Good(Configured),
+    /// The file is invalid. Contains its name and the number of errors.
+    Invalid(String, usize),
+    /// The file is valid.
+    Valid(Configured),
 }
 
-/// What a good file asks of the machine.
+/// The settings of a valid configuration that depend on the host.
 #[derive(Clone, Debug, Default)]
 pub struct Configured {
     /// `tcp.backlog`.
     pub backlog: u64,
-    /// Backends that are written by address.
+    /// Backends that are configured by IP address.
     pub backends: Vec<SocketAddr>,
     /// The port of `cluster.bind_addr`.
     pub gossip_port: Option<u16>,
     /// All ports that the node binds.
     pub ports: BTreeSet<u16>,
-    /// Certificates that expire soon, or have: file, what is the matter, what mends it.
+    /// Expired or expiring certificates: file, problem and hint.
     pub expiring: Vec<(PathBuf, String, &'static str)>,
     /// Disks that the node writes to.
     pub disks: Vec<Disk>,
 }
 
-/// Room under a directory.
+/// Free space on the file system of a directory.
 #[derive(Clone, Debug, Default)]
 pub struct Disk {
-    /// The key of the configuration that names it.
+    /// The configuration key that names the directory.
     pub key: &'static str,
-    /// The directory, or the nearest above it that is there.
+    /// The directory, or its nearest existing ancestor.
     pub path: PathBuf,
-    /// Bytes free, and all.
+    /// Free and total bytes.
     pub space: (u64, u64),
 }
 
 impl FileState {
     pub(super) fn load(path: &Path) -> FileState {
-        let faults = match config::load(path) {
+        let errors = match config::load(path) {
             Ok(loaded) => match unwritable(&loaded.plan, None).len() {
-                0 => return FileState::Good(Configured::of(&loaded.plan)),
-                faults => faults,
+                0 => return FileState::Valid(Configured::of(&loaded.plan)),
+                errors => errors,
             },
-            Err(faults) => faults.len(),
+            Err(errors) => errors.len(),
         };
-        FileState::Faulty(path.display().to_string(), faults)
+        FileState::Invalid(path.display().to_string(), errors)
     }
 }
 
@@ -95,7 +95,7 @@ impl Configured {
     }
 }
 
-/// `None`: the system does not tell.
+/// Returns `None` if the free space is unknown.
 fn disk(key: &'static str, path: &Path) -> Option<Disk> {
     let path = std::path::absolute(path).ok()?;
     let there = path.ancestors().find(|path| path.exists())?;

@@ -1,67 +1,68 @@
-//! What `/proc` and `/sys` say of this machine and of the node's process. It is read here and judged
-//! elsewhere; what a kernel does not have is `None`.
+//! Reads the state of this host and of the node's process from `/proc` and `/sys`. Values that the
+//! kernel does not provide are `None`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-/// Settings of the kernel, and what is in use.
+/// Kernel settings and resource usage.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Machine {
-    /// Most connections that wait to be accepted at one listener.
+pub struct Host {
+    /// Maximum length of a listener's accept queue.
     pub somaxconn: Option<u64>,
     /// `tcp_syncookies`: 0 is off.
     pub syn_cookies: Option<u64>,
-    /// First and last port of connections that the machine makes.
+    /// The ephemeral port range.
     pub local_ports: Option<(u64, u64)>,
-    /// Ports that it never takes for them, as `ip_local_reserved_ports` has them: `8080,9000-9010`.
+    /// The value of `ip_local_reserved_ports`, such as `8080,9000-9010`.
     pub reserved_ports: String,
-    /// Ports that somebody here listens on.
+    /// TCP ports that have a listener.
     pub listening: BTreeSet<u16>,
-    /// `tcp_tw_reuse`: 1 is on, 2 for the loopback.
-    pub reuse_closing: Option<u64>,
-    /// Entries of connection tracking: in use, and at most.
+    /// `tcp_tw_reuse`: 1 is on, and 2 is loopback only.
+    pub tcp_tw_reuse: Option<u64>,
+    /// Current and maximum number of conntrack entries.
     pub conntrack: Option<(u64, u64)>,
-    /// Largest receive buffer that a socket may ask for, bytes.
+    /// `rmem_max`, the maximum socket receive buffer in bytes.
     pub receive_buffer: Option<u64>,
-    /// Most files that one process may be given.
-    pub most_files: Option<u64>,
-    /// Bytes available, and all.
+    /// `nr_open`, the highest possible file descriptor limit.
+    pub max_files: Option<u64>,
+    /// Available and total memory, in bytes.
     pub memory: Option<(u64, u64)>,
-    /// Network interfaces that are up, but the loopback, with their MTU.
+    /// Network interfaces that are up, excluding loopback, with their MTU.
     pub links: Vec<(String, u64)>,
-    /// Connections by their other end.
+    /// TCP connections by remote address.
     pub connections: BTreeMap<SocketAddr, Connections>,
-    /// Datagrams that were lost for want of room, by local port.
+    /// Datagrams dropped because the receive buffer was full, by local port.
     pub lost_datagrams: BTreeMap<u16, u64>,
 }
 
 /// Connections to one address.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Connections {
-    /// All that hold a port.
+    /// All connections that occupy a port.
     pub all: u64,
-    /// Of them, in TIME_WAIT.
-    pub closing: u64,
+    /// The subset in TIME_WAIT.
+    pub time_wait: u64,
 }
 
-/// A process: the node, or this one where no node runs.
+/// The node's process, or this process if no node runs on this host.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Process {
-    /// Its id; `None`: no node runs here.
+    /// The node's PID, or `None` if no node runs on this host.
     pub node: Option<u32>,
-    /// Files that it has open.
+    /// Number of open file descriptors.
     pub open_files: Option<u64>,
-    /// Most that it may have. A node takes the hard limit when it starts.
-    pub most_files: Option<u64>,
-    /// Bytes of it that were swapped out.
+    /// The file descriptor limit. Without a node this is the hard limit, which a node adopts at
+    /// startup.
+    pub max_files: Option<u64>,
+    /// Bytes swapped out.
     pub swapped: Option<u64>,
-    /// The group that its memory and time are counted in, as `/proc` names it.
+    /// The path of the memory cgroup.
     pub cgroup: Option<String>,
-    /// Bytes that the group uses, without files that the kernel can drop at once, and may use.
+    /// The cgroup's memory usage, excluding reclaimable page cache, and its limit.
     pub memory: Option<(u64, u64)>,
-    /// Where its time is limited: periods so far, and those in which it had to stand still.
+    /// Total and throttled scheduling periods, if there is a CPU quota.
     pub throttled: Option<(u64, u64)>,
 }
 
@@ -78,14 +79,14 @@ impl Root<'_> {
         self.text(path)?.trim().parse().ok()
     }
 
-    /// Whether process `id` is a node of this machine: one behind an address elsewhere, or in a
-    /// container, has an id that means another process here.
+    /// Whether PID `id` is a tidegate process. The PID reported by a remote or containerized node
+    /// refers to a different process here.
     pub fn runs_node(&self, id: u32) -> bool {
         self.text(&format!("proc/{id}/comm")).is_some_and(|name| name.trim() == "tidegate")
     }
 
-    /// The machine, and the network as process `node` sees it.
-    pub fn machine(&self, node: Option<u32>) -> Machine {
+    /// Reads the host's state, and the sockets in the network namespace of process `node`.
+    pub fn host(&self, node: Option<u32>) -> Host {
         let of = |name: &str| self.number(&format!("proc/sys/net/{name}"));
         let process = node.map_or("self".to_owned(), |id| id.to_string());
         let net =
@@ -102,16 +103,16 @@ impl Root<'_> {
         for table in ["udp", "udp6"] {
             count_lost(&net(table), &mut lost_datagrams);
         }
-        Machine {
+        Host {
             somaxconn: of("core/somaxconn"),
             syn_cookies: of("ipv4/tcp_syncookies"),
             local_ports: range.as_deref().and_then(pair),
             reserved_ports: reserved.trim().to_owned(),
             listening,
-            reuse_closing: of("ipv4/tcp_tw_reuse"),
+            tcp_tw_reuse: of("ipv4/tcp_tw_reuse"),
             conntrack: of("netfilter/nf_conntrack_count").zip(of("netfilter/nf_conntrack_max")),
             receive_buffer: of("core/rmem_max"),
-            most_files: self.number("proc/sys/fs/nr_open"),
+            max_files: self.number("proc/sys/fs/nr_open"),
             memory: kib(&memory, "MemAvailable:").zip(kib(&memory, "MemTotal:")),
             links: self.links(),
             connections,
@@ -134,7 +135,7 @@ impl Root<'_> {
         links
     }
 
-    /// The process of the node, or this one.
+    /// Reads the state of process `node`, or of this process.
     pub fn process(&self, node: Option<u32>) -> Process {
         let id = node.map_or("self".to_owned(), |id| id.to_string());
         let read = |name: &str| self.text(&format!("proc/{id}/{name}")).unwrap_or_default();
@@ -147,7 +148,7 @@ impl Root<'_> {
         Process {
             node,
             open_files: open.ok().map(|entries| entries.count() as u64),
-            most_files: files.get(usize::from(node.is_none())).copied(),
+            max_files: files.get(usize::from(node.is_none())).copied(),
             swapped: kib(&read("status"), "VmSwap:"),
             cgroup: cgroup(&groups, "memory").map(|(_, path)| path.to_owned()),
             memory: self.group_memory(&groups),
@@ -155,8 +156,8 @@ impl Root<'_> {
         }
     }
 
-    /// The group's file `name`. Within a container its path may be one of the machine outside, and
-    /// the group's own files stand at the top.
+    /// Reads a cgroup file. In a container the cgroup path may be the host's, while the container's
+    /// own files are at the root of the hierarchy.
     fn group_text(&self, groups: &str, controller: &str, name: &str) -> Option<String> {
         let (folder, path) = cgroup(groups, controller)?;
         let top = PathBuf::from("sys/fs/cgroup").join(folder);
@@ -171,15 +172,15 @@ impl Root<'_> {
             Some(limit(text.trim()))
         };
         let used = first(["memory.current", "memory.usage_in_bytes"])?;
-        let most = first(["memory.max", "memory.limit_in_bytes"])?;
-        // Pages of files that nobody has read lately: a log fills the group with them, and they go
-        // before anything is ended for want of memory.
+        let max = first(["memory.max", "memory.limit_in_bytes"])?;
+        // Exclude inactive page cache. Log writes fill the cgroup with it, and the kernel reclaims
+        // it before it kills anything.
         let stat = self.group_text(groups, "memory", "memory.stat").unwrap_or_default();
         let of = |name| stat.lines().find_map(|line| line.strip_prefix(name)?.parse().ok());
-        // Of version 1 the total counts, as in the use: with the groups below.
+        // In cgroup v1, use the total, which includes child cgroups as the usage does.
         let cached = of("total_inactive_file ").or_else(|| of("inactive_file ")).unwrap_or(0);
-        // Version 1 writes a number beyond all memory where there is no limit.
-        (most < 1 << 60).then_some((used.saturating_sub(cached), most))
+        // cgroup v1 reports a huge number when there is no limit.
+        (max < 1 << 60).then_some((used.saturating_sub(cached), max))
     }
 
     fn group_throttled(&self, groups: &str) -> Option<(u64, u64)> {
@@ -197,16 +198,16 @@ impl Root<'_> {
     }
 }
 
-/// The folder below `/sys/fs/cgroup` and the path of the group that has `controller`, by the text of
-/// `/proc/*/cgroup`.
+/// Finds `controller` in the text of `/proc/*/cgroup`. Returns its directory under `/sys/fs/cgroup`
+/// and the cgroup path.
 fn cgroup<'a>(groups: &'a str, controller: &str) -> Option<(&'a str, &'a str)> {
     let lines = || groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
-    // Version 1 names controllers; version 2 has one line without.
+    // cgroup v1 lists controllers, and v2 has a single line without any.
     let named = |(names, _): &(&str, &str)| names.split(',').any(|name| name == controller);
     lines().find(named).or_else(|| lines().find(|(names, _)| names.is_empty()))
 }
 
-/// `unlimited` and `max` are more than any number.
+/// Parses a limit, and maps `unlimited` and `max` to `u64::MAX`.
 fn limit(word: &str) -> u64 {
     word.parse().unwrap_or(u64::MAX)
 }
@@ -222,8 +223,7 @@ fn kib(text: &str, name: &str) -> Option<u64> {
     line.split_whitespace().next()?.parse::<u64>().ok().map(|kib| kib * 1024)
 }
 
-/// Counts the lines of `/proc/net/tcp` by the connection's other end, and collects the ports of
-/// listeners.
+/// Counts the connections in `/proc/net/tcp` by remote address, and collects the listening ports.
 fn count_connections(
     table: &str,
     counts: &mut BTreeMap<SocketAddr, Connections>,
@@ -240,7 +240,7 @@ fn count_connections(
         } else if other.port() != 0 {
             let count: &mut Connections = counts.entry(other).or_default();
             count.all += 1;
-            count.closing += u64::from(state == "06");
+            count.time_wait += u64::from(state == "06");
         }
     }
 }
@@ -256,7 +256,7 @@ fn count_lost(table: &str, counts: &mut BTreeMap<u16, u64>) {
     }
 }
 
-/// An address as the kernel's tables have it: words of 32 bits in the order of this machine.
+/// Parses an address from `/proc/net`, which consists of native-endian 32-bit words in hex.
 fn address(text: &str) -> Option<SocketAddr> {
     let (ip, port) = text.split_once(':')?;
     let port = u16::from_str_radix(port, 16).ok()?;
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_is_read_as_its_kernel_writes_it() {
+    fn host_state_is_parsed_from_proc_and_sys() {
         let tcp = "  sl  local_address rem_address   st tx_queue rx_queue
    0: 00000000:1F90 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 1 1
    1: 0100007F:C350 0101000A:1F91 01 00000000:00000000 00:00000000 00000000     0        0 2 1
@@ -321,9 +321,9 @@ mod tests {
             ("sys/class/net/eth1/operstate", "down\n"),
             ("sys/class/net/eth1/mtu", "68\n"),
         ]);
-        let machine = Root(dir.path()).machine(Some(7));
+        let host = Root(dir.path()).host(Some(7));
         let backend = "10.0.1.1:8081".parse().unwrap();
-        let expected = Machine {
+        let expected = Host {
             somaxconn: Some(128),
             local_ports: Some((32768, 60999)),
             reserved_ports: "9000-9010".to_owned(),
@@ -332,15 +332,15 @@ mod tests {
             receive_buffer: Some(212_992),
             memory: Some((512 << 10, 1 << 20)),
             links: vec![("eth0".to_owned(), 1500)],
-            connections: BTreeMap::from([(backend, Connections { all: 3, closing: 2 })]),
+            connections: BTreeMap::from([(backend, Connections { all: 3, time_wait: 2 })]),
             lost_datagrams: BTreeMap::from([(9090, 17)]),
-            ..Machine::default()
+            ..Host::default()
         };
-        assert_eq!(machine, expected);
+        assert_eq!(host, expected);
     }
 
     #[test]
-    fn a_process_is_read_with_the_limits_of_its_group_in_both_versions() {
+    fn process_limits_are_read_from_cgroup_v1_and_v2() {
         let limits = "Limit   Soft Limit  Hard Limit  Units
 Max open files            1024                 524288               files
 ";
@@ -365,7 +365,7 @@ Max open files            1024                 524288               files
                 "usage_usec 5\nnr_periods 100\nnr_throttled 30\n",
             ),
         ];
-        // As in a container: the path is that of the machine outside.
+        // As in a container, where the cgroup path is the host's.
         let first = [
             ("proc/7/cgroup", "5:cpu,cpuacct:/docker/ab\n4:memory:/docker/ab\n0::/\n"),
             ("sys/fs/cgroup/memory/memory.usage_in_bytes", "990\n"),
@@ -385,7 +385,7 @@ Max open files            1024                 524288               files
             let expected = Process {
                 node: Some(7),
                 open_files: Some(2),
-                most_files: Some(1024),
+                max_files: Some(1024),
                 swapped: Some(2 << 20),
                 cgroup: Some(group.to_owned()),
                 memory: Some((900, 1000)),
@@ -406,9 +406,9 @@ Max open files            1024                 524288               files
     }
 
     #[test]
-    fn this_machine_and_this_process_can_be_read() {
+    fn real_host_and_process_can_be_read() {
         let root = Root(Path::new("/"));
-        assert!(root.machine(None).memory.unwrap().1 > 1 << 20);
-        assert!(root.process(None).most_files.unwrap() > 0);
+        assert!(root.host(None).memory.unwrap().1 > 1 << 20);
+        assert!(root.process(None).max_files.unwrap() > 0);
     }
 }

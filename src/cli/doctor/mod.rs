@@ -1,7 +1,7 @@
-//! `tidegate doctor`: what is wrong with this machine and the cluster, and what mends it.
+//! `tidegate doctor`: diagnoses this host and the cluster, and suggests a fix for each problem.
 //!
 //! ```text
-//! /proc, /sys ──── machine ─┐
+//! /proc, /sys ─────── host ─┐
 //! the file ───── configured ┼─ Facts ── CHECKS, pure functions ── Report
 //! a running node, its peers ┘
 //! ```
@@ -23,24 +23,24 @@ use crate::admin::api_types::{Backends, Members, PeerLinks, Status};
 use crate::base::text::{masked_lines, steers};
 use crate::net::clock_is_synchronised;
 pub use configured::{Configured, Disk, FileState};
-use host::{Machine, Process, Root};
+use host::{Host, Process, Root};
 
-/// All that is judged.
+/// The input to all checks.
 #[derive(Clone, Debug)]
 pub struct Facts {
-    /// This machine.
-    pub machine: Machine,
-    /// The node's process; this one where no node runs here.
+    /// The state of this host.
+    pub host: Host,
+    /// The node's process, or this process if the node runs elsewhere.
     pub process: Process,
-    /// Whether the clock follows another one; `None`: the system does not tell.
+    /// Whether the clock is synchronized, or `None` if unknown.
     pub clock_synchronised: Option<bool>,
-    /// The configuration's file.
+    /// The configuration file.
     pub file: FileState,
-    /// The running node, or why none was asked.
+    /// The running node's views, or the error from querying it.
     pub node: Result<Running, String>,
 }
 
-/// What a running node says.
+/// The admin API views of a running node.
 #[derive(Clone, Debug, Default)]
 pub struct Running {
     /// `GET /api/v1/status`.
@@ -49,18 +49,18 @@ pub struct Running {
     pub members: Members,
     /// `GET /api/v1/backends`.
     pub backends: Backends,
-    /// `GET /api/v1/peers`; `None`: a node of an older version does not tell.
+    /// `GET /api/v1/peers`, or `None` for an older node without this endpoint.
     pub peers: Option<PeerLinks>,
 }
 
 impl Facts {
-    /// Reads this machine, and the configuration at `file` if one is named; `node` is what the running
-    /// node has said.
+    /// Inspects this host and the configuration at `file`, and combines them with the views in
+    /// `node`.
     pub fn gather(file: Option<&Path>, node: Result<Running, String>) -> Facts {
         let root = Root(Path::new("/"));
         let id = node.as_ref().ok().map(|node| node.status.pid).filter(|id| root.runs_node(*id));
         Facts {
-            machine: root.machine(id),
+            host: root.host(id),
             process: root.process(id),
             clock_synchronised: clock_is_synchronised().ok(),
             file: file.map_or(FileState::Missing, FileState::load),
@@ -68,15 +68,15 @@ impl Facts {
         }
     }
 
-    /// The plan of the file, when it is good.
+    /// The settings from the configuration file, if it is valid.
     fn configured(&self) -> Option<&Configured> {
         match &self.file {
-            FileState::Good(configured) => Some(configured),
+            FileState::Valid(configured) => Some(configured),
             _ => None,
         }
     }
 
-    /// Whether there is a cluster, by the running node or else by the file.
+    /// Whether clustering is enabled, according to the running node or else the file.
     fn in_cluster(&self) -> bool {
         match &self.node {
             Ok(node) => node.status.gossip.is_some(),
@@ -85,27 +85,27 @@ impl Facts {
     }
 }
 
-/// One thing that is wrong.
+/// A problem found by a check.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Finding {
-    /// Which check has found it: a stable name.
+    /// The stable name of the check.
     pub check: &'static str,
-    /// What it is about, and what was measured.
+    /// The observed state.
     pub measured: String,
-    /// What it should be.
+    /// The expected state.
     pub needed: String,
-    /// What comes of it.
+    /// The consequence.
     pub why: String,
-    /// One command that mends it, or shows who has to.
+    /// A command that fixes the problem or helps to investigate it.
     pub command: String,
 }
 
-/// What a check has found; nothing: all is well. An error says why it could not look.
-type Found = Result<Vec<Finding>, String>;
+/// The findings of a check, empty if it passed, or the reason why it was skipped.
+type CheckResult = Result<Vec<Finding>, String>;
 
-type Check = (&'static str, fn(&Facts) -> Found);
+type Check = (&'static str, fn(&Facts) -> CheckResult);
 
-/// Every check, by its name.
+/// All checks, with their stable names.
 const CHECKS: &[Check] = &[
     ("configuration", running::configuration),
     ("ready", running::ready),
@@ -129,37 +129,37 @@ const CHECKS: &[Check] = &[
     ("peer_clocks", cluster::peer_clocks),
 ];
 
-/// What was found, and what was looked at.
+/// The results of all checks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Report {
-    /// Whether nothing is wrong.
+    /// True if there are no findings.
     pub ok: bool,
     /// The running node's name.
     pub node: Option<String>,
     /// In the order of the checks.
     pub findings: Vec<Finding>,
-    /// Checks that found nothing.
+    /// Checks that passed.
     pub fine: Vec<&'static str>,
-    /// Checks that could not look, and why.
+    /// Checks that could not run.
     pub skipped: Vec<Skipped>,
 }
 
-/// A check that could not look.
+/// A check that could not run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Skipped {
-    /// Its name.
+    /// The name of the check.
     pub check: &'static str,
-    /// Why.
+    /// The reason.
     pub why: String,
 }
 
-/// Judges `facts`.
-pub fn examine(facts: &Facts) -> Report {
+/// Runs all checks on `facts`.
+pub fn run_checks(facts: &Facts) -> Report {
     let node = facts.node.as_ref().ok().map(|node| node.status.node.clone());
     let mut report =
         Report { ok: true, node, findings: Vec::new(), fine: Vec::new(), skipped: Vec::new() };
-    for (check, look) in CHECKS {
-        match look(facts) {
+    for (check, run) in CHECKS {
+        match run(facts) {
             Ok(found) if found.is_empty() => report.fine.push(check),
             Ok(found) => {
                 report.findings.extend(found.into_iter().map(|one| Finding { check, ..one }));
@@ -172,7 +172,7 @@ pub fn examine(facts: &Facts) -> Report {
 }
 
 impl Report {
-    /// For people: four lines for each finding, then what was looked at.
+    /// Formats each finding, followed by the passed and skipped checks.
     pub fn text(&self) -> String {
         let mut text = String::new();
         for Finding { check, measured, needed, why, command } in &self.findings {
@@ -184,7 +184,7 @@ impl Report {
         if !self.fine.is_empty() {
             let _ = writeln!(text, "passed: {}", names(&self.fine));
         }
-        // Without a node several have one reason.
+        // Group by reason, because an unreachable node causes several checks to be skipped.
         let mut reasons: Vec<(&str, Vec<&str>)> = Vec::new();
         for Skipped { check, why } in &self.skipped {
             match reasons.iter_mut().find(|(reason, _)| reason == why) {
@@ -196,19 +196,21 @@ impl Report {
             let _ = writeln!(text, "skipped: {} ({why})", names(&checks));
         }
         let found = match self.findings.len() {
-            0 if !self.skipped.is_empty() => "no problems found, but some checks were skipped".to_owned(),
+            0 if !self.skipped.is_empty() => {
+                "no problems found, but some checks were skipped".to_owned()
+            }
             0 => "no problems found".to_owned(),
             1 => "1 problem found".to_owned(),
             many => format!("{many} problems found"),
         };
-        // Names of nodes and files must not steer the terminal.
+        // Node and file names may contain terminal controls.
         masked_lines(&(text + &found + "\n"))
     }
 }
 
-/// A word as a shell takes it, whatever it holds: commands are there to be copied, and names come
-/// from files and from other nodes.
-fn shell(word: &str) -> String {
+/// Quotes `word` for a shell. Operators copy the suggested commands, and names come from files and
+/// other nodes.
+fn shell_quote(word: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=@%+,".contains(c);
     if !word.is_empty() && word.chars().all(plain) {
         return word.to_owned();

@@ -1,34 +1,33 @@
-//! Settings of the kernel's network that end connections before the node sees them, or keep it from
-//! making new ones.
+//! Checks of kernel network settings that drop incoming connections or prevent outgoing ones.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use super::{Facts, Finding, Found, shell};
+use super::{CheckResult, Facts, Finding, shell_quote};
 use crate::cluster::RECEIVE_BUFFER;
 use crate::cluster::wire::MAX_DATAGRAM;
 
-/// `tcp.backlog` where no file says otherwise.
+/// The default of `tcp.backlog`.
 const BACKLOG: u64 = 4096;
-/// Fewer ports are soon used up: each connection that ends may keep its own for a minute.
-const LEAST_PORTS: u64 = 16_384;
-/// The range that leaves the ports of services alone.
-const WIDE: (u64, u64) = (1024, 65_535);
-/// Headers of IPv6 and UDP before a datagram of gossip.
+/// A smaller range runs out quickly, because each closed connection may hold its port for a minute.
+const MIN_PORTS: u64 = 16_384;
+/// The widest ephemeral range that excludes the well-known ports.
+const WIDEST_RANGE: (u64, u64) = (1024, 65_535);
+/// Size of the IPv6 and UDP headers of a gossip datagram.
 const HEADERS: u64 = 48;
 
 fn sysctl(name: &str, value: impl std::fmt::Display) -> String {
     format!("sysctl -w {name}={value}")
 }
 
-pub(super) fn backlog(facts: &Facts) -> Found {
-    let most = facts.machine.somaxconn.ok_or("not available in /proc")?;
+pub(super) fn backlog(facts: &Facts) -> CheckResult {
+    let max = facts.host.somaxconn.ok_or("not available in /proc")?;
     let wanted = facts.configured().map_or(BACKLOG, |file| file.backlog);
-    if most >= wanted {
+    if max >= wanted {
         return Ok(Vec::new());
     }
     Ok(vec![Finding {
-        measured: format!("somaxconn is {most}"),
+        measured: format!("somaxconn is {max}"),
         needed: format!("at least {wanted} (`tcp.backlog`)"),
         why: "connections that overflow the accept queue are delayed by a second or more. \
              Restart the node after changing the setting"
@@ -38,8 +37,8 @@ pub(super) fn backlog(facts: &Facts) -> Found {
     }])
 }
 
-pub(super) fn syn_cookies(facts: &Facts) -> Found {
-    if facts.machine.syn_cookies.ok_or("not available in /proc")? > 0 {
+pub(super) fn syn_cookies(facts: &Facts) -> CheckResult {
+    if facts.host.syn_cookies.ok_or("not available in /proc")? > 0 {
         return Ok(Vec::new());
     }
     Ok(vec![Finding {
@@ -51,16 +50,16 @@ pub(super) fn syn_cookies(facts: &Facts) -> Found {
     }])
 }
 
-/// Ports of connections to backends: how many there are, and how many are taken.
-pub(super) fn ports(facts: &Facts) -> Found {
-    let (first, last) = facts.machine.local_ports.ok_or("not available in /proc")?;
+/// Checks the size and usage of the ephemeral port range.
+pub(super) fn ports(facts: &Facts) -> CheckResult {
+    let (first, last) = facts.host.local_ports.ok_or("not available in /proc")?;
     let ports = (last + 1).saturating_sub(first);
     let widen = || widen(facts);
     let mut found: Vec<Finding> = unreserved(facts, first, last).into_iter().collect();
-    if ports < LEAST_PORTS {
+    if ports < MIN_PORTS {
         found.push(Finding {
             measured: format!("only {ports} ephemeral ports per backend ({first} to {last})"),
-            needed: format!("{LEAST_PORTS} or more"),
+            needed: format!("{MIN_PORTS} or more"),
             why: "when the ports run out, clients are rejected with `no_local_port`".to_owned(),
             command: widen(),
             ..Finding::default()
@@ -74,13 +73,13 @@ pub(super) fn ports(facts: &Facts) -> Found {
         );
     }
     for backend in backends {
-        let taken = facts.machine.connections.get(&backend).copied().unwrap_or_default();
+        let taken = facts.host.connections.get(&backend).copied().unwrap_or_default();
         if taken.all * 5 < ports * 4 {
             continue;
         }
-        let command = if (first, last) != WIDE {
+        let command = if (first, last) != WIDEST_RANGE {
             widen()
-        } else if facts.machine.reuse_closing != Some(1) {
+        } else if facts.host.tcp_tw_reuse != Some(1) {
             sysctl("net.ipv4.tcp_tw_reuse", 1)
         } else {
             "tidegate backend add --help".to_owned()
@@ -88,7 +87,7 @@ pub(super) fn ports(facts: &Facts) -> Found {
         found.push(Finding {
             measured: format!(
                 "{} of {ports} ephemeral ports in use toward {backend}, {} of them in TIME_WAIT",
-                taken.all, taken.closing
+                taken.all, taken.time_wait
             ),
             needed: "less than 80%".to_owned(),
             why: "when the ports run out, clients are rejected with `no_local_port`. Adding \
@@ -101,9 +100,9 @@ pub(super) fn ports(facts: &Facts) -> Found {
     Ok(found)
 }
 
-/// Listeners of the node whose ports the kernel may give to an outgoing connection first.
+/// Finds listener ports that the kernel could assign to an outgoing connection first.
 fn unreserved(facts: &Facts, first: u64, last: u64) -> Option<Finding> {
-    let reserved = &facts.machine.reserved_ports;
+    let reserved = &facts.host.reserved_ports;
     let is_reserved = |port: u16| {
         reserved.split(',').any(|part| {
             let (from, to) = part.split_once('-').unwrap_or((part, part));
@@ -118,7 +117,7 @@ fn unreserved(facts: &Facts, first: u64, last: u64) -> Option<Finding> {
     if open.is_empty() {
         return None;
     }
-    // The kernel forgets those that are not named again.
+    // The sysctl replaces the whole list, so repeat the existing reservations.
     let known = Some(reserved.clone()).filter(|known| !known.is_empty());
     let all: Vec<String> = known.into_iter().chain(open.iter().cloned()).collect();
     Some(Finding {
@@ -129,83 +128,85 @@ fn unreserved(facts: &Facts, first: u64, last: u64) -> Option<Finding> {
         needed: "ports that are reserved or outside that range".to_owned(),
         why: "the node cannot start while an outgoing connection uses one of these ports"
             .to_owned(),
-        command: sysctl("net.ipv4.ip_local_reserved_ports", shell(&all.join(","))),
+        command: sysctl("net.ipv4.ip_local_reserved_ports", shell_quote(&all.join(","))),
         ..Finding::default()
     })
 }
 
-/// The command that gives connections to backends more ports. Those of listeners are kept out of them
-/// first: a listener cannot be opened on a port that a connection has.
+/// Builds the command that widens the ephemeral range. It reserves listener ports first, because a
+/// port in use by a connection cannot be bound.
 fn widen(facts: &Facts) -> String {
-    let range = sysctl("net.ipv4.ip_local_port_range", shell(&format!("{} {}", WIDE.0, WIDE.1)));
+    let range = sysctl(
+        "net.ipv4.ip_local_port_range",
+        shell_quote(&format!("{} {}", WIDEST_RANGE.0, WIDEST_RANGE.1)),
+    );
     let configured = facts.configured().map(|file| &file.ports);
-    let now = facts.machine.local_ports.map_or(0..=0, |(first, last)| first..=last);
-    // Who listens within the range of now has lived with it.
-    let others = facts.machine.listening.iter().filter(|port| !now.contains(&u64::from(**port)));
+    let now = facts.host.local_ports.map_or(0..=0, |(first, last)| first..=last);
+    // Other programs' listeners inside the current range are no worse off.
+    let others = facts.host.listening.iter().filter(|port| !now.contains(&u64::from(**port)));
     let ports: BTreeSet<u16> = configured.into_iter().flatten().chain(others).copied().collect();
-    let ports = ports.into_iter().filter(|port| u64::from(*port) >= WIDE.0);
-    let reserved = Some(facts.machine.reserved_ports.clone()).filter(|text| !text.is_empty());
-    // The kernel takes ports that are named twice, and forgets those that are not named again.
+    let ports = ports.into_iter().filter(|port| u64::from(*port) >= WIDEST_RANGE.0);
+    let reserved = Some(facts.host.reserved_ports.clone()).filter(|text| !text.is_empty());
+    // The sysctl accepts duplicates and replaces the whole list.
     let all: Vec<_> = reserved.into_iter().chain(ports.map(|port| port.to_string())).collect();
     match all.is_empty() {
         true => range,
         false => {
-            let all = shell(&all.join(","));
+            let all = shell_quote(&all.join(","));
             format!("{} && {range}", sysctl("net.ipv4.ip_local_reserved_ports", all))
         }
     }
 }
 
-pub(super) fn connection_tracking(facts: &Facts) -> Found {
-    // A kernel without it has nothing to fill.
-    let Some((used, most)) = facts.machine.conntrack else { return Ok(Vec::new()) };
-    if used * 5 < most * 4 {
+pub(super) fn connection_tracking(facts: &Facts) -> CheckResult {
+    // Connection tracking is not loaded.
+    let Some((used, max)) = facts.host.conntrack else { return Ok(Vec::new()) };
+    if used * 5 < max * 4 {
         return Ok(Vec::new());
     }
     Ok(vec![Finding {
-        measured: format!("{used} of {most} conntrack entries in use"),
+        measured: format!("{used} of {max} conntrack entries in use"),
         needed: "less than 80%".to_owned(),
         why: "when the table is full, the kernel drops packets, so connections time out and \
              backends appear to be down"
             .to_owned(),
-        command: sysctl("net.netfilter.nf_conntrack_max", (most * 2).max(262_144)),
+        command: sysctl("net.netfilter.nf_conntrack_max", (max * 2).max(262_144)),
         ..Finding::default()
     }])
 }
 
-pub(super) fn mtu(facts: &Facts) -> Found {
+pub(super) fn mtu(facts: &Facts) -> CheckResult {
     let needed = MAX_DATAGRAM as u64 + HEADERS;
     if !facts.in_cluster() {
         return Ok(Vec::new());
     }
-    let small = facts.machine.links.iter().filter(|(_, mtu)| *mtu < needed);
+    let small = facts.host.links.iter().filter(|(_, mtu)| *mtu < needed);
     let finding = |(name, mtu): &(String, u64)| Finding {
         measured: format!("{mtu} bytes on {name}"),
         needed: format!("{needed} or more"),
         why: "gossip datagrams are fragmented on this interface, and a firewall that drops \
              fragments isolates the node"
             .to_owned(),
-        command: format!("ip link set dev {} mtu 1500", shell(name)),
+        command: format!("ip link set dev {} mtu 1500", shell_quote(name)),
         ..Finding::default()
     };
     Ok(small.map(finding).collect())
 }
 
-pub(super) fn gossip_buffer(facts: &Facts) -> Found {
+pub(super) fn gossip_buffer(facts: &Facts) -> CheckResult {
     if !facts.in_cluster() {
         return Ok(Vec::new());
     }
     let wanted = RECEIVE_BUFFER as u64;
-    let most = facts.machine.receive_buffer.ok_or("not available in /proc")?;
-    if most >= wanted {
+    let max = facts.host.receive_buffer.ok_or("not available in /proc")?;
+    if max >= wanted {
         return Ok(Vec::new());
     }
     let port = facts.configured().and_then(|file| file.gossip_port);
-    let lost =
-        port.and_then(|port| facts.machine.lost_datagrams.get(&port)).filter(|lost| **lost > 0);
+    let lost = port.and_then(|port| facts.host.lost_datagrams.get(&port)).filter(|lost| **lost > 0);
     let lost = lost.map(|lost| format!(", and {lost} datagrams were dropped")).unwrap_or_default();
     Ok(vec![Finding {
-        measured: format!("rmem_max is {most} bytes{lost}"),
+        measured: format!("rmem_max is {max} bytes{lost}"),
         needed: format!("{wanted} or more"),
         why: "gossip bursts are dropped, which makes cluster-wide limits less accurate. \
              Restart the node after changing the setting"

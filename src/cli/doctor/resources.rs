@@ -1,57 +1,57 @@
-//! What a process runs out of: files, memory, time, disk; and the clock.
+//! Checks of file descriptors, memory, CPU, disk space and the clock.
 
-use super::{Facts, Finding, Found, shell};
+use super::{CheckResult, Facts, Finding, shell_quote};
 use crate::admin::humanize;
 use crate::net::connections_for;
 
-/// Fewer files are few for a proxy: some 8000 connections.
-const LEAST_FILES: u64 = 16_384;
-/// What the systemd unit grants.
-const GRANTED_FILES: u64 = 1 << 20;
-/// Of what is left to the machine, or of a disk.
-const LEAST_FREE_PERCENT: u64 = 5;
-/// Below this a disk is full by its percentage alone, above it never.
+/// Minimum recommended file descriptor limit, enough for about 8,000 connections.
+const MIN_FILES: u64 = 16_384;
+/// The file descriptor limit in the systemd unit.
+const UNIT_FILE_LIMIT: u64 = 1 << 20;
+/// Minimum free share of memory or disk space.
+const MIN_FREE_PERCENT: u64 = 5;
+/// A disk with this much free space passes regardless of the percentage.
 const ENOUGH_DISK: u64 = 10 << 30;
-/// A little is swapped out by any machine.
-const MOST_SWAPPED: u64 = 16 << 20;
-/// Share of its periods in which a process may have to stand still.
-const MOST_THROTTLED_PERCENT: u64 = 5;
+/// A small amount of swapping is normal.
+const MAX_SWAPPED: u64 = 16 << 20;
+/// Maximum share of scheduling periods in which the process may be throttled.
+const MAX_THROTTLED_PERCENT: u64 = 5;
 
-pub(super) fn open_files(facts: &Facts) -> Found {
+pub(super) fn open_files(facts: &Facts) -> CheckResult {
     let process = &facts.process;
-    let most = process.most_files.ok_or("not available in /proc")?;
+    let max = process.max_files.ok_or("not available in /proc")?;
     let open = process.open_files.unwrap_or(0);
-    let crowded = process.node.is_some() && open > most / 5 * 4;
-    if most >= LEAST_FILES && !crowded {
+    let nearly_full = process.node.is_some() && open > max / 5 * 4;
+    if max >= MIN_FILES && !nearly_full {
         return Ok(Vec::new());
     }
-    let can_have = facts.machine.most_files.unwrap_or(GRANTED_FILES);
-    let wanted = GRANTED_FILES.min(can_have).max(LEAST_FILES);
+    let system_max = facts.host.max_files.unwrap_or(UNIT_FILE_LIMIT);
+    let wanted = UNIT_FILE_LIMIT.min(system_max).max(MIN_FILES);
     let command = match process.node {
         Some(id) => format!("prlimit --pid {id} --nofile={wanted}:{wanted}"),
         None => format!("ulimit -n {wanted}"),
     };
     let used = process.node.map(|_| format!(", with {open} in use")).unwrap_or_default();
     Ok(vec![Finding {
-        measured: format!("the file descriptor limit is {most}{used}"),
-        needed: format!("{} or more", LEAST_FILES.max(open * 2)),
+        measured: format!("the file descriptor limit is {max}{used}"),
+        needed: format!("{} or more", MIN_FILES.max(open * 2)),
         why: format!(
             "each connection uses two descriptors, so connections beyond {} must wait. To \
              make the change permanent, set `LimitNOFILE` in the systemd unit",
-            connections_for(most)
+            connections_for(max)
         ),
         command,
         ..Finding::default()
     }])
 }
 
-pub(super) fn memory(facts: &Facts) -> Found {
+pub(super) fn memory(facts: &Facts) -> CheckResult {
     let mut found = Vec::new();
-    let (free, all) = facts.machine.memory.ok_or("not available in /proc")?;
-    if free < all / 100 * LEAST_FREE_PERCENT {
+    let (free, all) = facts.host.memory.ok_or("not available in /proc")?;
+    if free < all / 100 * MIN_FREE_PERCENT {
         found.push(Finding {
             measured: format!("{} of {} free", humanize::bytes(free), humanize::bytes(all)),
-            needed: format!("{LEAST_FREE_PERCENT}% or more"),
+            needed: format!("{MIN_FREE_PERCENT}% or more"),
             why: "when memory runs out, the kernel drops packets and kills processes. This \
                  command lists the largest processes"
                 .to_owned(),
@@ -59,22 +59,22 @@ pub(super) fn memory(facts: &Facts) -> Found {
             ..Finding::default()
         });
     }
-    if let Some((used, most)) = facts.process.memory.filter(|(used, most)| *used > most / 10 * 9) {
+    if let Some((used, max)) = facts.process.memory.filter(|(used, max)| *used > max / 10 * 9) {
         let group = facts.process.cgroup.as_deref().unwrap_or_default();
         found.push(Finding {
-            measured: format!("{} used of a {} limit", humanize::bytes(used), humanize::bytes(most)),
+            measured: format!("{} used of a {} limit", humanize::bytes(used), humanize::bytes(max)),
             needed: "less than 90%".to_owned(),
             why: format!("the kernel kills the process when it reaches the limit (cgroup {group})"),
-            command: regroup(group, Limit::Memory(most.saturating_mul(2))),
+            command: cgroup_command(group, Limit::Memory(max.saturating_mul(2))),
             ..Finding::default()
         });
     }
     Ok(found)
 }
 
-pub(super) fn swap(facts: &Facts) -> Found {
+pub(super) fn swap(facts: &Facts) -> CheckResult {
     let swapped = facts.process.swapped.ok_or("not available in /proc")?;
-    if swapped <= MOST_SWAPPED || facts.process.node.is_none() {
+    if swapped <= MAX_SWAPPED || facts.process.node.is_none() {
         return Ok(Vec::new());
     }
     Ok(vec![Finding {
@@ -82,73 +82,76 @@ pub(super) fn swap(facts: &Facts) -> Found {
         needed: "no swapping".to_owned(),
         why: "a node that waits for swap responds late, and its peers may mark it as failed"
             .to_owned(),
-        // Also when there was no room for all of it: what is off already must not stay so.
+        // Use `;` so that swap is enabled again even if `swapoff` fails partway.
         command: "swapoff -a; swapon -a".to_owned(),
         ..Finding::default()
     }])
 }
 
-pub(super) fn processor(facts: &Facts) -> Found {
-    let Some((periods, still)) = facts.process.throttled else { return Ok(Vec::new()) };
-    if still * 100 <= periods * MOST_THROTTLED_PERCENT {
+pub(super) fn processor(facts: &Facts) -> CheckResult {
+    let Some((periods, throttled_periods)) = facts.process.throttled else { return Ok(Vec::new()) };
+    if throttled_periods * 100 <= periods * MAX_THROTTLED_PERCENT {
         return Ok(Vec::new());
     }
     let group = facts.process.cgroup.as_deref().unwrap_or_default();
     Ok(vec![Finding {
-        measured: format!("CPU throttled in {}% of scheduling periods", still * 100 / periods.max(1)),
-        needed: format!("{MOST_THROTTLED_PERCENT}% or less"),
+        measured: format!(
+            "CPU throttled in {}% of scheduling periods",
+            throttled_periods * 100 / periods.max(1)
+        ),
+        needed: format!("{MAX_THROTTLED_PERCENT}% or less"),
         why: format!(
             "when the CPU quota is exhausted, connections and gossip stall until the next \
              period (cgroup {group})"
         ),
-        command: regroup(group, Limit::Processor),
+        command: cgroup_command(group, Limit::Processor),
         ..Finding::default()
     }])
 }
 
 enum Limit {
-    /// Another one, bytes.
+    /// Set the memory limit, in bytes.
     Memory(u64),
-    /// None any more.
+    /// Remove the CPU quota.
     Processor,
 }
 
-/// The command that gives a control group another limit, by whoever made the group.
-fn regroup(group: &str, limit: Limit) -> String {
+/// Builds the Docker or systemd command that changes a cgroup's limit.
+fn cgroup_command(group: &str, limit: Limit) -> String {
     let last = group.rsplit('/').next().unwrap_or_default();
     let container = last.strip_prefix("docker-").and_then(|name| name.strip_suffix(".scope"));
     let container = container.or(group.contains("/docker/").then_some(last));
     match (container, limit) {
         (Some(id), Limit::Memory(bytes)) => {
-            format!("docker update --memory {bytes} --memory-swap {bytes} {}", shell(id))
+            format!("docker update --memory {bytes} --memory-swap {bytes} {}", shell_quote(id))
         }
-        (Some(id), Limit::Processor) => format!("docker update --cpu-quota=-1 {}", shell(id)),
+        (Some(id), Limit::Processor) => format!("docker update --cpu-quota=-1 {}", shell_quote(id)),
         (None, limit) => {
             let unit = if last.contains('.') { last } else { "tidegate.service" };
             let property = match limit {
                 Limit::Memory(bytes) => format!("MemoryMax={bytes}"),
                 Limit::Processor => "CPUQuota=".to_owned(),
             };
-            format!("systemctl set-property {} {property}", shell(unit))
+            format!("systemctl set-property {} {property}", shell_quote(unit))
         }
     }
 }
 
-pub(super) fn disk(facts: &Facts) -> Found {
+pub(super) fn disk(facts: &Facts) -> CheckResult {
     let mut found = Vec::new();
     let disks = facts.configured().map_or(&[][..], |file| &file.disks);
     for disk in disks {
         let ((free, all), path) = (disk.space, disk.path.display().to_string());
-        if free >= ENOUGH_DISK || free >= all / 100 * LEAST_FREE_PERCENT {
+        if free >= ENOUGH_DISK || free >= all / 100 * MIN_FREE_PERCENT {
             continue;
         }
         found.push(Finding {
             measured: format!("{} free under {path} ({})", humanize::bytes(free), disk.key),
-            needed: format!("at least {LEAST_FREE_PERCENT}% of {}", humanize::bytes(all)),
+            needed: format!("at least {MIN_FREE_PERCENT}% of {}", humanize::bytes(all)),
             why: "when the disk is full, access log lines are lost and the node cannot save \
                  its state. This command lists the largest directories"
                 .to_owned(),
-            command: format!("du -xh {} | sort -h | tail", shell(&path)),
+            command: format!("du -xh {} | sort -h | tail", shell_quote(&path)),
             ..Finding::default()
         });
     }
@@ -158,9 +161,8 @@ pub(super) fn disk(facts: &Facts) -> Found {
         found.push(Finding {
             measured: format!("cannot write the cluster state in {}: {error}", state.dir),
             needed: "a directory that the node can write to".to_owned(),
-            why: "bans, drains and the node's cluster identity will be lost on restart"
-                .to_owned(),
-            command: state_remedy(error, &state.dir),
+            why: "bans, drains and the node's cluster identity will be lost on restart".to_owned(),
+            command: state_dir_command(error, &state.dir),
             ..Finding::default()
         });
     }
@@ -179,9 +181,9 @@ pub(super) fn disk(facts: &Facts) -> Found {
     Ok(found)
 }
 
-/// The command for a directory that cannot be written to, by what the system said.
-fn state_remedy(error: &str, dir: &str) -> String {
-    let dir = shell(dir);
+/// Suggests a command for an unwritable state directory, based on the OS error.
+fn state_dir_command(error: &str, dir: &str) -> String {
+    let dir = shell_quote(dir);
     let is =
         |codes: [i32; 2]| codes.iter().any(|code| error.contains(&format!("os error {code})")));
     if is([libc::EACCES, libc::EPERM]) {
@@ -193,7 +195,7 @@ fn state_remedy(error: &str, dir: &str) -> String {
     }
 }
 
-pub(super) fn clock(facts: &Facts) -> Found {
+pub(super) fn clock(facts: &Facts) -> CheckResult {
     if facts.clock_synchronised.ok_or("the kernel does not report the clock status")? {
         return Ok(Vec::new());
     }

@@ -1,19 +1,21 @@
-//! What the node says of itself, and the file of itself where no node runs.
+//! Checks of the configuration, readiness and certificates, using the node's status or else the
+//! file.
 
-use super::{Facts, FileState, Finding, Found, shell};
+use super::{CheckResult, Facts, FileState, Finding, shell_quote};
 use crate::base::text::first_fault;
 
-pub(super) fn configuration(facts: &Facts) -> Found {
+pub(super) fn configuration(facts: &Facts) -> CheckResult {
     let mut found = Vec::new();
     let needed = "a valid configuration".to_owned();
-    if let FileState::Faulty(file, faults) = &facts.file {
-        let s = if *faults == 1 { "" } else { "s" };
+    if let FileState::Invalid(file, errors) = &facts.file {
+        let s = if *errors == 1 { "" } else { "s" };
         found.push(Finding {
-            measured: format!("{file} has {faults} error{s}"),
+            measured: format!("{file} has {errors} error{s}"),
             needed,
             why: "a node cannot start with this file, and a running node keeps its previous \
-                 configuration".to_owned(),
-            command: format!("tidegate check {}", shell(file)),
+                 configuration"
+                .to_owned(),
+            command: format!("tidegate check {}", shell_quote(file)),
             ..Finding::default()
         });
     } else if let Ok(node) = &facts.node
@@ -36,7 +38,7 @@ pub(super) fn configuration(facts: &Facts) -> Found {
     }
 }
 
-pub(super) fn ready(facts: &Facts) -> Found {
+pub(super) fn ready(facts: &Facts) -> CheckResult {
     let status = &facts.node.as_ref().map_err(Clone::clone)?.status;
     let mut found = Vec::new();
     if !status.ready {
@@ -62,12 +64,14 @@ pub(super) fn ready(facts: &Facts) -> Found {
     Ok(found)
 }
 
-pub(super) fn certificates(facts: &Facts) -> Found {
+pub(super) fn certificates(facts: &Facts) -> CheckResult {
     let finding = |file: &str, trouble: &str, remedy: &str| Finding {
         measured: format!("{file} {trouble}"),
         needed: "at least two weeks of validity".to_owned(),
-        why: format!("TLS handshakes fail after it expires: {remedy}. This command shows its issuer"),
-        command: format!("openssl x509 -noout -issuer -subject -enddate -in {}", shell(file)),
+        why: format!(
+            "TLS handshakes fail after it expires: {remedy}. This command shows its issuer"
+        ),
+        command: format!("openssl x509 -noout -issuer -subject -enddate -in {}", shell_quote(file)),
         ..Finding::default()
     };
     if let Ok(node) = &facts.node {
@@ -75,7 +79,7 @@ pub(super) fn certificates(facts: &Facts) -> Found {
             let trouble = one.trouble.as_ref()?;
             Some(finding(&one.file, trouble, "replace the file with a renewed one"))
         });
-        let faults = node.status.certificates_fault.iter().map(|fault| Finding {
+        let errors = node.status.certificates_fault.iter().map(|fault| Finding {
             measured: first_fault(fault, "the command below lists them"),
             needed: "a valid certificate and key".to_owned(),
             why: "the node keeps using the previous files, but cannot restart with the current \
@@ -84,7 +88,7 @@ pub(super) fn certificates(facts: &Facts) -> Found {
             command: "tidegate status".to_owned(),
             ..Finding::default()
         });
-        return Ok(faults.chain(dated).collect());
+        return Ok(errors.chain(dated).collect());
     }
     match facts.configured() {
         Some(file) => Ok(file

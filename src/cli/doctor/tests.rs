@@ -9,22 +9,22 @@ use crate::admin::api_types::{
 };
 
 const GIB: u64 = 1 << 30;
-/// As the system says it.
+/// Error messages as the OS reports them.
 const PERMISSION: &str = "Permission denied (os error 13)";
 const FULL: &str = "No space left on device (os error 28)";
 
-/// A machine, a file and a node of a cluster in which nothing is wrong.
+/// A host, configuration and cluster node without any problems.
 fn healthy() -> Facts {
-    let machine = Machine {
+    let host = Host {
         somaxconn: Some(4096),
         syn_cookies: Some(1),
         local_ports: Some((32_768, 60_999)),
         reserved_ports: String::new(),
         listening: BTreeSet::from([443, 9900]),
-        reuse_closing: Some(2),
+        tcp_tw_reuse: Some(2),
         conntrack: Some((10, 262_144)),
         receive_buffer: Some(1 << 20),
-        most_files: Some(1 << 20),
+        max_files: Some(1 << 20),
         memory: Some((3 * GIB, 4 * GIB)),
         links: vec![("eth0".to_owned(), 1500)],
         connections: BTreeMap::new(),
@@ -33,7 +33,7 @@ fn healthy() -> Facts {
     let process = Process {
         node: Some(7),
         open_files: Some(100),
-        most_files: Some(524_288),
+        max_files: Some(524_288),
         swapped: Some(0),
         cgroup: Some("/system.slice/tidegate.service".to_owned()),
         memory: Some((GIB, 2 * GIB)),
@@ -66,8 +66,8 @@ fn healthy() -> Facts {
     let peers = Some(PeerLinks { peers: vec![link], absent: Vec::new() });
     let members = Members { own: "lb1".to_owned(), members: vec![member("lb1"), member("lb2")] };
     let node = Running { status, members, peers, ..Running::default() };
-    let (clock_synchronised, file) = (Some(true), FileState::Good(file));
-    Facts { machine, process, clock_synchronised, file, node: Ok(node) }
+    let (clock_synchronised, file) = (Some(true), FileState::Valid(file));
+    Facts { host, process, clock_synchronised, file, node: Ok(node) }
 }
 
 fn member(name: &str) -> Member {
@@ -97,27 +97,27 @@ fn link(facts: &mut Facts) -> &mut PeerLink {
 
 fn file(facts: &mut Facts) -> &mut Configured {
     match &mut facts.file {
-        FileState::Good(file) => file,
+        FileState::Valid(file) => file,
         other => panic!("{other:?}"),
     }
 }
 
 #[test]
 fn a_healthy_node_passes_every_check() {
-    let report = examine(&healthy());
+    let report = run_checks(&healthy());
     assert!(report.findings.is_empty() && report.skipped.is_empty(), "{report:?}");
     assert!(report.ok && report.node.as_deref() == Some("lb1"));
     assert!(report.text().ends_with("no problems found\n"));
 }
 
-/// A change that makes one thing wrong, which check finds it, and the command that mends it.
+/// A change that introduces one problem, the check that must find it, and the suggested command.
 type Case = (fn(&mut Facts), &'static str, &'static str);
 
 #[test]
-fn each_thing_that_is_wrong_is_found_alone_with_its_command() {
+fn each_problem_yields_exactly_one_finding_with_a_command() {
     let cases: &[Case] = &[
         (
-            |f| f.process.most_files = Some(1024),
+            |f| f.process.max_files = Some(1024),
             "open_files",
             "prlimit --pid 7 --nofile=1048576:1048576",
         ),
@@ -127,7 +127,7 @@ fn each_thing_that_is_wrong_is_found_alone_with_its_command() {
             "prlimit --pid 7 --nofile=1048576:1048576",
         ),
         (
-            |f| f.machine.memory = Some((GIB / 10, 4 * GIB)),
+            |f| f.host.memory = Some((GIB / 10, 4 * GIB)),
             "memory",
             "ps -eo rss,pid,comm --sort=-rss | head",
         ),
@@ -175,19 +175,19 @@ fn each_thing_that_is_wrong_is_found_alone_with_its_command() {
         ),
         (|f| node(f).status.config.not_kept = Some(FULL.to_owned()), "disk", "df -h"),
         (|f| f.clock_synchronised = Some(false), "clock", "timedatectl set-ntp true"),
-        (|f| f.machine.somaxconn = Some(128), "backlog", "sysctl -w net.core.somaxconn=4096"),
+        (|f| f.host.somaxconn = Some(128), "backlog", "sysctl -w net.core.somaxconn=4096"),
         (|f| file(f).backlog = 8192, "backlog", "sysctl -w net.core.somaxconn=8192"),
-        (|f| f.machine.syn_cookies = Some(0), "syn_cookies", "sysctl -w net.ipv4.tcp_syncookies=1"),
+        (|f| f.host.syn_cookies = Some(0), "syn_cookies", "sysctl -w net.ipv4.tcp_syncookies=1"),
         (
-            |f| f.machine.local_ports = Some((50_000, 60_000)),
+            |f| f.host.local_ports = Some((50_000, 60_000)),
             "ports",
             "sysctl -w net.ipv4.ip_local_reserved_ports=8082,9090,9900 && \
              sysctl -w net.ipv4.ip_local_port_range='1024 65535'",
         ),
         (
             |f| {
-                f.machine.reserved_ports = "7000-7010".to_owned();
-                f.machine.listening = BTreeSet::from([22, 5432, 40_000]);
+                f.host.reserved_ports = "7000-7010".to_owned();
+                f.host.listening = BTreeSet::from([22, 5432, 40_000]);
                 use_ports(f, 27_000);
             },
             "ports",
@@ -196,8 +196,8 @@ fn each_thing_that_is_wrong_is_found_alone_with_its_command() {
         ),
         (
             |f| {
-                f.machine.local_ports = Some((1024, 65_535));
-                f.machine.reserved_ports = "8000-8100,9090,9900".to_owned();
+                f.host.local_ports = Some((1024, 65_535));
+                f.host.reserved_ports = "8000-8100,9090,9900".to_owned();
                 use_ports(f, 60_000);
             },
             "ports",
@@ -205,25 +205,25 @@ fn each_thing_that_is_wrong_is_found_alone_with_its_command() {
         ),
         (
             |f| {
-                f.machine.reserved_ports = "7000-7010,50000".to_owned();
+                f.host.reserved_ports = "7000-7010,50000".to_owned();
                 file(f).ports.extend([32_767, 40_000, 50_000]);
             },
             "ports",
             "sysctl -w net.ipv4.ip_local_reserved_ports=7000-7010,50000,40000",
         ),
         (
-            |f| f.machine.conntrack = Some((250_000, 262_144)),
+            |f| f.host.conntrack = Some((250_000, 262_144)),
             "connection_tracking",
             "sysctl -w net.netfilter.nf_conntrack_max=524288",
         ),
-        (|f| f.machine.links[0].1 = 1200, "mtu", "ip link set dev eth0 mtu 1500"),
+        (|f| f.host.links[0].1 = 1200, "mtu", "ip link set dev eth0 mtu 1500"),
         (
-            |f| f.machine.receive_buffer = Some(212_992),
+            |f| f.host.receive_buffer = Some(212_992),
             "gossip_buffer",
             "sysctl -w net.core.rmem_max=1048576",
         ),
         (
-            |f| f.file = FileState::Faulty("a.yaml".to_owned(), 3),
+            |f| f.file = FileState::Invalid("a.yaml".to_owned(), 3),
             "configuration",
             "tidegate check a.yaml",
         ),
@@ -278,7 +278,7 @@ fn each_thing_that_is_wrong_is_found_alone_with_its_command() {
             "peers",
             "ssh 10.0.0.2 iptables -I INPUT -p udp -s 10.0.0.1 --dport 9090 -j ACCEPT",
         ),
-        // It has given this node up, and does not talk to it.
+        // The peer has declared this node failed and rejects its calls.
         (
             |f| {
                 let link = link(f);
@@ -317,7 +317,7 @@ fn each_thing_that_is_wrong_is_found_alone_with_its_command() {
     for (at, (change, check, command)) in cases.iter().enumerate() {
         let mut facts = healthy();
         change(&mut facts);
-        let report = examine(&facts);
+        let report = run_checks(&facts);
         let found: Vec<_> = report.findings.iter().map(|one| (one.check, &*one.command)).collect();
         assert_eq!(found, [(*check, *command)], "case {at}");
         assert!(!report.ok && report.text().contains(&format!("\n  $ {command}\n")));
@@ -327,13 +327,13 @@ fn each_thing_that_is_wrong_is_found_alone_with_its_command() {
     }
     let found: std::collections::BTreeSet<_> = cases.iter().map(|(_, check, _)| *check).collect();
     let missing: Vec<_> = CHECKS.iter().filter(|(check, _)| !found.contains(check)).collect();
-    assert!(missing.is_empty(), "nothing makes these find something: {missing:?}");
+    assert!(missing.is_empty(), "checks without a test case: {missing:?}");
 }
 
 fn use_ports(facts: &mut Facts, all: u64) {
     let backend = "10.0.1.9:8081";
-    let taken = Connections { all, closing: all / 2 };
-    facts.machine.connections.insert(backend.parse().unwrap(), taken);
+    let taken = Connections { all, time_wait: all / 2 };
+    facts.host.connections.insert(backend.parse().unwrap(), taken);
     let rule = serde_json::json!({
         "rule": "web", "address": backend, "name": "app:8081", "state": "up", "weight": 1, "backup": false,
         "active": 0, "connections": 0, "connect_failures": 0, "last_check": "", "votes": {}
@@ -342,9 +342,8 @@ fn use_ports(facts: &mut Facts, all: u64) {
     node(facts).backends.backends.push(backend);
 }
 
-/// What comes of it is one finding for each, with what passes and what to type.
 #[test]
-fn of_each_peer_that_is_gone_it_is_said_what_passes_and_what_lets_the_rest_in() {
+fn absent_peer_is_diagnosed_by_which_traffic_gets_through() {
     let dead = "ssh 10.0.0.3 systemctl status tidegate";
     let here = "iptables -I INPUT -p udp -s 10.0.0.3 --dport 9090 -j ACCEPT";
     let there = "ssh 10.0.0.3 iptables -I INPUT -p udp -s 10.0.0.1 --dport 9090 -j ACCEPT";
@@ -381,17 +380,17 @@ fn of_each_peer_that_is_gone_it_is_said_what_passes_and_what_lets_the_rest_in() 
                 let lb3 = Member { address, state, ..member("lb3") };
                 node(&mut facts).members.members.push(lb3);
             }
-            let report = examine(&facts);
-            // A name of `cluster.peers` may lead to addresses where nobody has to be.
+            let report = run_checks(&facts);
+            // A hostname in `cluster.peers` may resolve to addresses without a node.
             if !failed && command == dead {
                 assert!(report.ok, "{:?}", report.findings);
                 let gossip = node(&mut facts).status.gossip.as_mut().unwrap();
                 gossip.alone = Some("nothing comes".to_owned());
-                assert!(examine(&facts).findings.iter().any(|one| one.command == dead));
+                assert!(run_checks(&facts).findings.iter().any(|one| one.command == dead));
                 continue;
             }
             let [finding] = &*report.findings else { panic!("{:?}", report.findings) };
-            // One that never was a member may have other keys.
+            // A peer that was never a member may have different keys.
             let command = if !failed && command == here { log } else { command };
             assert_eq!((finding.check, &*finding.command), ("members", command));
             assert!(finding.measured.contains(says), "{}", finding.measured);
@@ -401,54 +400,57 @@ fn of_each_peer_that_is_gone_it_is_said_what_passes_and_what_lets_the_rest_in() 
 }
 
 #[test]
-fn without_a_node_the_machine_and_the_file_are_judged() {
+fn host_and_file_are_checked_without_a_node() {
     let mut facts = healthy();
     facts.node = Err("no node answers".to_owned());
-    facts.process = Process { most_files: Some(1024), ..Process::default() };
+    facts.process = Process { max_files: Some(1024), ..Process::default() };
     file(&mut facts).expiring =
         vec![(PathBuf::from("a b.crt"), "expires on …".to_owned(), "renew it")];
-    let report = examine(&facts);
+    let report = run_checks(&facts);
     let found: Vec<_> = report.findings.iter().map(|one| (one.check, &*one.command)).collect();
     let dates = "openssl x509 -noout -issuer -subject -enddate -in 'a b.crt'";
     assert_eq!(found, [("certificates", dates), ("open_files", "ulimit -n 1048576")]);
     let skipped: Vec<_> = report.skipped.iter().map(|one| one.check).collect();
     assert!(skipped.contains(&"ready") && skipped.contains(&"members"), "{skipped:?}");
     let text = report.text();
-    let skipped = "skipped: ready, gossip, members, config drift, peers, peer clocks (no node answers)\n";
+    let skipped =
+        "skipped: ready, gossip, members, config drift, peers, peer clocks (no node answers)\n";
     assert!(text.contains(skipped), "{text}");
-    // A node that nobody could ask is not called well.
+    // The summary must not claim that an unreachable node is healthy.
     (facts.process, file(&mut facts).expiring) = (healthy().process, Vec::new());
-    assert!(examine(&facts).text().ends_with("\nno problems found, but some checks were skipped\n"));
+    assert!(
+        run_checks(&facts).text().ends_with("\nno problems found, but some checks were skipped\n")
+    );
 }
 
 #[test]
-fn what_others_have_named_does_nothing_in_a_command_or_a_terminal() {
-    assert_eq!(shell("/etc/tidegate/lb.yaml"), "/etc/tidegate/lb.yaml");
-    assert_eq!(shell("a'; reboot\u{202e}\n"), r"'a'\''; reboot'");
-    assert_eq!(shell(""), "''");
+fn untrusted_names_are_quoted_and_masked() {
+    assert_eq!(shell_quote("/etc/tidegate/lb.yaml"), "/etc/tidegate/lb.yaml");
+    assert_eq!(shell_quote("a'; reboot\u{202e}\n"), r"'a'\''; reboot'");
+    assert_eq!(shell_quote(""), "''");
     let mut facts = healthy();
     let member = &mut node(&mut facts).members.members[1];
     (member.name, member.state) = ("\u{1b}[2Jlb\u{202e}2".to_owned(), "failed".to_owned());
-    assert!(examine(&facts).text().contains("members: ?[2Jlb?2 at"));
+    assert!(run_checks(&facts).text().contains("members: ?[2Jlb?2 at"));
 }
 
 #[test]
-fn a_peer_that_was_not_asked_is_said_and_nothing_is_concluded() {
+fn peer_that_cannot_be_queried_is_skipped() {
     let mut facts = healthy();
     let why = "runs an older version, which does not answer this".to_owned();
     let link = link(&mut facts);
     (link.asked, link.hears_s, link.unasked) = (false, None, Some(why));
-    let report = examine(&facts);
+    let report = run_checks(&facts);
     assert!(report.ok && report.text().contains("skipped: peers (lb2 runs an older"));
-    // It has just come.
+    // A peer that has just joined is not expected to have sent anything.
     facts = healthy();
     self::link(&mut facts).heard_s = None;
     node(&mut facts).members.members[1].since_s = 1.0;
-    assert!(examine(&facts).ok);
-    // What was tried just now needs no memory, and counts for more.
+    assert!(run_checks(&facts).ok);
+    // The active probe takes precedence over the last contact.
     self::link(&mut facts).reached_back = Some(false);
-    assert!(!examine(&facts).ok);
+    assert!(!run_checks(&facts).ok);
     node(&mut facts).members.members[1].since_s = 3600.0;
     self::link(&mut facts).reached_back = Some(true);
-    assert!(examine(&facts).ok);
+    assert!(run_checks(&facts).ok);
 }

@@ -1,24 +1,24 @@
-//! `tidegate init`: a configuration to begin with.
+//! Arguments and output of `tidegate init`.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use clap::Args;
-use futures_util::future::join_all;
 use crate::base::{Endpoint, EndpointError};
+use crate::cli::init::{self, InitOptions};
 use crate::config::STANDARD_INPUT;
 use crate::net::Resolver;
-use crate::cli::init::{self, InitOptions};
+use clap::Args;
+use futures_util::future::join_all;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::cli::console::{Fault, block_on, failed, print, remark};
+use crate::cli::console::{CliError, block_on, failed, print, print_note};
 
-/// The port of gossip where none is said.
+/// Default gossip port.
 const GOSSIP_PORT: u16 = 9090;
-/// A member that has not answered by then is not waited for.
-const PATIENCE: Duration = Duration::from_secs(3);
+/// Time allowed for connecting to each `--join` member.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Args, Clone, Debug)]
 pub(in crate::cli) struct InitArgs {
@@ -55,13 +55,13 @@ pub(in crate::cli) struct InitArgs {
     force: bool,
 }
 
-/// An address and a port, or a port for all addresses.
+/// Parses an address and port. A bare port means all IPv4 addresses.
 fn listen_address(text: &str) -> Result<SocketAddr, &'static str> {
     let port = text.strip_prefix(':').unwrap_or(text);
     let all = |port| SocketAddr::from(([0, 0, 0, 0], port));
-    text.parse()
-        .or_else(|_| port.parse().map(all))
-        .map_err(|_| "expected a port, or an address and port such as `0.0.0.0:8080` or `[::1]:8080`")
+    text.parse().or_else(|_| port.parse().map(all)).map_err(
+        |_| "expected a port, or an address and port such as `0.0.0.0:8080` or `[::1]:8080`",
+    )
 }
 
 fn member(text: &str) -> Result<Endpoint, String> {
@@ -79,44 +79,46 @@ fn member(text: &str) -> Result<Endpoint, String> {
     read.map_err(|error: EndpointError| error.to_string())
 }
 
-pub(in crate::cli) fn run(args: &InitArgs) -> Result<(), Fault> {
+pub(in crate::cli) fn run(args: &InitArgs) -> Result<(), CliError> {
     let InitArgs { file, listen, backends, http, cluster, join, node_name, keys, force } =
         args.clone();
     let cluster = cluster || !join.is_empty();
     if let (false, Some(option)) =
         (cluster, node_name.as_ref().map(|_| "--node-name").or(keys.as_ref().map(|_| "--keys")))
     {
-        let what =
+        let message =
             format!("`{option}` applies only to a cluster node; add `--cluster` or `--join HOST`");
-        return Err(Fault::Usage(what));
+        return Err(CliError::Usage(message));
     }
     let options =
         InitOptions { file, listen, backends, http, cluster, join, node_name, keys, force };
     if options.file == Path::new(STANDARD_INPUT) {
-        // As `run -c -` reads it.
+        // The output is valid input for `run -c -`.
         let (text, warnings) = init::text(&options).map_err(failed)?;
-        warnings.iter().for_each(|warning| remark(format_args!("{warning}")));
+        warnings.iter().for_each(|warning| print_note(format_args!("{warning}")));
         print(&text)?;
     } else {
         print(&init::init(&options).map_err(failed)?)?;
     }
-    block_on(remark_silent(&options.join))
+    block_on(warn_unreachable(&options.join))
 }
 
-/// Says which members cannot be reached: a mistyped one would be asked for ever, without a word.
-async fn remark_silent(members: &[Endpoint]) {
+/// Warns about unreachable members, because a node would retry a mistyped address forever.
+async fn warn_unreachable(members: &[Endpoint]) {
     let found = join_all(members.iter().map(async |member| {
-        timeout(PATIENCE, reach(member)).await.unwrap_or_else(|_| Err("timed out".to_owned()))
+        timeout(CONNECT_TIMEOUT, probe(member))
+            .await
+            .unwrap_or_else(|_| Err("timed out".to_owned()))
     }));
     for (member, found) in members.iter().zip(found.await) {
         if let Err(why) = found {
-            remark(format_args!("warning: cluster member {member} is unreachable: {why}"));
+            print_note(format_args!("warning: cluster member {member} is unreachable: {why}"));
         }
     }
 }
 
-/// Whether somebody listens there: what gossip misses, nodes ask each other over TCP.
-async fn reach(member: &Endpoint) -> Result<(), String> {
+/// Connects to the member's push/pull listener, which uses TCP on the gossip port by default.
+async fn probe(member: &Endpoint) -> Result<(), String> {
     let addresses = match (&member.host, member.literal()) {
         (_, Some(address)) => vec![address.ip()],
         (host, None) => {
@@ -139,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_may_be_as_short_as_they_are_clear() {
+    fn short_address_forms_get_defaults() {
         for (text, is) in [
             ("10.0.0.1", "10.0.0.1:9090"),
             ("10.0.0.1:9191", "10.0.0.1:9191"),

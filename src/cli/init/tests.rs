@@ -21,7 +21,7 @@ fn endpoints(all: &[&str]) -> Vec<Endpoint> {
     all.iter().map(|one| one.parse().unwrap()).collect()
 }
 
-/// Every file that can be asked for, by the options that shape it.
+/// Every combination of the options that affect the file's structure.
 fn all_kinds(dir: &Path) -> Vec<InitOptions> {
     let mut kinds = Vec::new();
     let all_backends: [&[&str]; 2] = [&[], &["10.0.1.1:80", "app.internal:80", "[fd00::1]:80"]];
@@ -45,21 +45,25 @@ fn all_kinds(dir: &Path) -> Vec<InitOptions> {
 }
 
 #[test]
-fn whatever_is_asked_for_is_good_and_so_is_all_that_stands_in_its_comments() {
+fn every_generated_file_and_commented_setting_is_valid() {
     let dir = tempfile::tempdir().unwrap();
     for options in all_kinds(dir.path()) {
-        let said = init(&options).unwrap();
-        assert!(said.starts_with(&format!("wrote {}\n", options.file.display())), "{said}");
+        let output = init(&options).unwrap();
+        assert!(output.starts_with(&format!("wrote {}\n", options.file.display())), "{output}");
         let joins = !options.join.is_empty();
-        assert_eq!(said.contains("rules are not copied"), joins, "{said}");
-        assert_eq!(said.contains("placeholder"), joins && options.backends.is_empty(), "{said}");
+        assert_eq!(output.contains("rules are not copied"), joins, "{output}");
+        assert_eq!(
+            output.contains("placeholder"),
+            joins && options.backends.is_empty(),
+            "{output}"
+        );
         let plan = config::load(&options.file).unwrap().plan;
         assert_eq!(plan.rules[0].pool.backends.len(), options.backends.len());
         let cluster = plan.cluster.as_ref();
         assert_eq!(cluster.is_some(), options.cluster);
         assert_eq!(cluster.map_or(&[][..], |cluster| &cluster.peers), options.join);
 
-        // One after the other, as a reader would: some say the same thing in another way.
+        // Uncomment the settings one at a time, because some are alternatives to each other.
         let text = fs::read_to_string(&options.file).unwrap();
         let hint = |line: &&str| {
             let words = line.trim_start().strip_prefix("# ");
@@ -79,7 +83,7 @@ fn whatever_is_asked_for_is_good_and_so_is_all_that_stands_in_its_comments() {
 }
 
 #[test]
-fn nothing_is_overwritten_without_force_and_then_the_old_one_stays_beside() {
+fn overwriting_requires_force_and_keeps_a_backup() {
     let dir = tempfile::tempdir().unwrap();
     let options = options(dir.path());
     fs::write(&options.file, "mine").unwrap();
@@ -96,16 +100,20 @@ fn nothing_is_overwritten_without_force_and_then_the_old_one_stays_beside() {
     assert!(init(&nowhere).unwrap_err().to_string().contains("`mkdir -p "));
     let directory = InitOptions { file: dir.path().to_owned(), ..force };
     assert!(init(&directory).unwrap_err().to_string().contains("it is a directory"));
-    // Programs rely on a device or a socket.
+    // Special files such as sockets and devices must never be replaced.
     let socket = InitOptions { file: dir.path().join("socket"), ..directory };
     let _listener = std::os::unix::net::UnixListener::bind(&socket.file).unwrap();
     let refused = init(&socket).unwrap_err().to_string();
-    assert!(refused.ends_with("it is a socket, not a regular file; use `-` to write to standard output"), "{refused}");
+    assert!(
+        refused
+            .ends_with("it is a socket, not a regular file; use `-` to write to standard output"),
+        "{refused}"
+    );
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 4, "something is left over");
 }
 
 #[test]
-fn a_refusal_says_why_and_leaves_nothing() {
+fn errors_explain_the_cause_and_write_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = InitOptions { cluster: true, ..options(dir.path()) };
     let public = InitOptions { join: endpoints(&["203.0.113.7:9090"]), ..cluster.clone() };
@@ -125,15 +133,15 @@ fn a_refusal_says_why_and_leaves_nothing() {
 }
 
 #[test]
-fn a_cluster_is_sealed_where_there_are_keys_and_the_nodes_user_can_read_all() {
+fn keys_are_copied_and_readable_by_the_service_user() {
     let dir = tempfile::tempdir().unwrap();
     let elsewhere = tempfile::tempdir().unwrap();
     let given = elsewhere.path().join("copied.keys");
     keys::generate(&given).unwrap();
     let owner = fs::metadata(&given).unwrap();
-    // The chown to oneself needs no rights.
+    // A chown to the current owner needs no privileges.
     let reader = User { id: owner.uid(), group: owner.gid(), groups: Vec::new() };
-    let place = Place { state_dir: Some(PACKAGE_STATE), reader: Some(reader) };
+    let location = Location { state_dir: Some(PACKAGE_STATE), reader: Some(reader) };
     let first = InitOptions {
         cluster: true,
         join: endpoints(&["203.0.113.7:9090"]),
@@ -141,10 +149,10 @@ fn a_cluster_is_sealed_where_there_are_keys_and_the_nodes_user_can_read_all() {
         keys: Some(given.clone()),
         ..options(dir.path())
     };
-    let said = write(&first, &place).unwrap();
+    let output = write(&first, &location).unwrap();
     assert!(
-        said.contains("copied the keys to") && said.contains("systemctl restart"),
-        "{said}"
+        output.contains("copied the keys to") && output.contains("systemctl restart"),
+        "{output}"
     );
     let mode = |name: &str| fs::metadata(dir.path().join(name)).unwrap().mode() & 0o777;
     assert_eq!((mode("lb.yaml"), mode(KEYS)), (0o644, 0o600));
@@ -154,15 +162,15 @@ fn a_cluster_is_sealed_where_there_are_keys_and_the_nodes_user_can_read_all() {
     let ring = keys_file::read(&given).unwrap();
     assert_eq!(*cluster.keys.unwrap().ring, ring);
 
-    // Those that lie there are used without being named.
+    // An existing key file is used without `--keys`.
     let again = InitOptions { keys: None, force: true, ..first };
-    assert!(!write(&again, &place).unwrap().contains("copied the keys"));
+    assert!(!write(&again, &location).unwrap().contains("copied the keys"));
     assert!(config::load(&again.file).unwrap().plan.cluster.unwrap().keys.is_some());
 }
 
 #[test]
-fn the_packages_directory_has_the_packages_state() {
-    assert_eq!(Place::of(Path::new("/etc/tidegate/lb.yaml")).state_dir, Some(PACKAGE_STATE));
-    assert_eq!(Place::of(Path::new("/etc/lb.yaml")).state_dir, None);
-    assert_eq!(Place::of(Path::new("lb.yaml")).state_dir, None);
+fn package_directory_uses_the_package_state_dir() {
+    assert_eq!(Location::of(Path::new("/etc/tidegate/lb.yaml")).state_dir, Some(PACKAGE_STATE));
+    assert_eq!(Location::of(Path::new("/etc/lb.yaml")).state_dir, None);
+    assert_eq!(Location::of(Path::new("lb.yaml")).state_dir, None);
 }

@@ -1,21 +1,21 @@
-//! The text of the first configuration. What stands in it behind a `#` can be used as it is.
+//! Renders the starter configuration. Every commented-out setting is valid when uncommented.
 
 use std::fmt::Write as _;
 use std::path::Path;
 
 use super::InitOptions;
 
-const HEAD: &str = "\
+const HEADER: &str = "\
 # Validate this file with `tidegate check`. A running node reloads it automatically when it changes.
 # Run `tidegate reload` to wait for the reload and see what changed.
 ";
 
 const RULES_NOT_COPIED: &str = "# Rules are not copied from the cluster. Replace this section with the rules of an existing node.\n";
 
-// A backslash at the end of a line would take the blanks off the next one.
+// A line continuation would strip the indentation of the first line.
 
-/// For a rule that has no backends yet.
-const ANSWER: &str = "    protocol: http
+/// The placeholder for a rule without backends.
+const PLACEHOLDER_ROUTE: &str = "    protocol: http
     routes:
       # Placeholder response. Remove this route and list your backends below.
       - match: { path_prefix: / }
@@ -23,13 +23,13 @@ const ANSWER: &str = "    protocol: http
     # backends: [\"10.0.1.1:8081\", \"10.0.1.2:8081\"]
 ";
 
-const OF_CONNECTIONS: &str = "    # health_check: { type: http, path: /healthz, interval: 3s }          # default is a TCP connect check
+const TCP_EXAMPLES: &str = "    # health_check: { type: http, path: /healthz, interval: 3s }          # default is a TCP connect check
     # rate_limit: { connections_per_second: 300, burst: 300 }            # per client IP, across the cluster
     # connection_limit: { per_client: 100 }
     # protocol: http                                                     # enables routing by host and path, HTTP/2 and retries
 ";
 
-const OF_REQUESTS: &str = "    # health_check: { type: http, path: /healthz, interval: 3s }          # default is a TCP connect check
+const HTTP_EXAMPLES: &str = "    # health_check: { type: http, path: /healthz, interval: 3s }          # default is a TCP connect check
     # rate_limit: { requests_per_second: 300, burst: 300 }               # per client IP, across the cluster
     # retries: { on: [connect, refused, 502, 503], attempts: 2 }
     # compression: {}
@@ -40,7 +40,7 @@ const NO_CLUSTER: &str = "
 # first node and `tidegate init --join ADDRESS` on each of the others.
 ";
 
-/// The file that `options` ask for. `state_dir` and `keys` are named as given.
+/// Renders the file for `options`. `state_dir` and `keys` are written as given.
 pub(super) fn render(
     options: &InitOptions,
     state_dir: Option<&str>,
@@ -48,11 +48,11 @@ pub(super) fn render(
 ) -> String {
     let note = if options.join.is_empty() { "" } else { RULES_NOT_COPIED };
     let mut text = format!(
-        "{HEAD}\n{note}rules:\n  - name: web\n    listen: {}\n",
+        "{HEADER}\n{note}rules:\n  - name: web\n    listen: {}\n",
         quoted(&options.listen.to_string())
     );
     if options.backends.is_empty() {
-        text += ANSWER;
+        text += PLACEHOLDER_ROUTE;
     } else {
         if options.http {
             text += "    protocol: http\n";
@@ -62,8 +62,8 @@ pub(super) fn render(
             let _ = writeln!(text, "      - {}", quoted(&backend.to_string()));
         }
     }
-    let of_requests = options.http || options.backends.is_empty();
-    text += if of_requests { OF_REQUESTS } else { OF_CONNECTIONS };
+    let is_http = options.http || options.backends.is_empty();
+    text += if is_http { HTTP_EXAMPLES } else { TCP_EXAMPLES };
     if options.cluster {
         add_cluster(&mut text, options, state_dir, keys);
     } else {
@@ -85,11 +85,11 @@ fn add_cluster(
         "\ncluster:\n  bind_addr: \"{bind}\"              # UDP and TCP; allow access only from other nodes\n"
     );
     let peers: Vec<String> = options.join.iter().map(|peer| quoted(&peer.to_string())).collect();
-    let remark = match peers.is_empty() {
+    let comment = match peers.is_empty() {
         true => "   # empty on the first node; add the other nodes once they exist",
         false => "   # list several members, so that the node can join while one is down",
     };
-    let _ = writeln!(text, "  peers: [{}]{remark}", peers.join(", "));
+    let _ = writeln!(text, "  peers: [{}]{comment}", peers.join(", "));
     if peers.is_empty() {
         *text += "  # advertise_addr: \"10.0.0.1:9090\"      # defaults to the address of the default route, or the host's only address\n";
     }
@@ -114,7 +114,7 @@ fn add_cluster(
     }
 }
 
-/// A text as YAML reads it back, whatever it holds; `${` begins no variable.
+/// Quotes `text` as a YAML string, and escapes `${` so that it is not expanded as a variable.
 fn quoted(text: &str) -> String {
     serde_json::Value::from(text.replace("${", "$${")).to_string()
 }

@@ -1,12 +1,12 @@
-//! Commands on the file with the cluster's keys.
+//! Arguments of `tidegate keys`.
 
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand};
-use crate::cluster::transport::keyring::KeyId;
 use crate::cli::keys;
+use crate::cluster::transport::keyring::KeyId;
+use clap::{Args, Subcommand};
 
-use crate::cli::console::{Fault, failed, print};
+use crate::cli::console::{CliError, failed, print};
 
 /// Subcommands of `tidegate keys`.
 #[derive(Debug, Subcommand)]
@@ -44,7 +44,7 @@ pub(in crate::cli) struct KeysChange {
     at: KeysFile,
 }
 
-pub(in crate::cli) fn run(command: KeysCommand) -> Result<(), Fault> {
+pub(in crate::cli) fn run(command: KeysCommand) -> Result<(), CliError> {
     let done = match command {
         KeysCommand::Generate(at) => keys::generate(&at.file),
         KeysCommand::List(at) => keys::list(&at.file),

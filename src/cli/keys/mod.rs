@@ -1,4 +1,4 @@
-//! `tidegate keys`: the file of the cluster's keys, made and changed.
+//! `tidegate keys`: creates and edits the gossip key file.
 
 pub(super) mod command;
 
@@ -15,18 +15,18 @@ use crate::cluster::transport::keyring::{Key, KeyId, Keyring, RingError};
 /// Why a key file was not read or changed.
 #[derive(Debug, thiserror::Error)]
 pub enum KeysError {
-    /// The file.
+    /// The file cannot be read or written.
     #[error("{error}{hint}", error = .0, hint = hint(.0))]
     File(#[from] FileError),
-    /// The change does not fit the keys.
+    /// The change is not valid for these keys.
     #[error("{0}")]
     Ring(#[from] RingError),
-    /// The system's random numbers.
+    /// The system's random number generator failed.
     #[error("cannot get random bytes from the system: {0}")]
     Random(rand::rngs::SysError),
 }
 
-/// What to do where there is no file yet.
+/// Suggests a fix if the file does not exist.
 fn hint(error: &FileError) -> &'static str {
     match error {
         FileError::Read(_, error) if error.kind() == io::ErrorKind::NotFound => {
@@ -36,28 +36,29 @@ fn hint(error: &FileError) -> &'static str {
     }
 }
 
-/// Makes a file with a salt and one key. Returns the text to print.
+/// Creates a file with a salt and one key. Returns the text to print.
 ///
 /// # Errors
-/// It is there already, or cannot be written.
+/// The file already exists or cannot be written.
 pub fn generate(path: &Path) -> Result<String, KeysError> {
     let ring = Keyring::new(random()?, Key::new(KeyId::MIN, random()?));
     file::create(path, &ring)?;
-    let place = path.display();
+    let shown_path = path.display();
     let mut text = format!(
-        "created {place} with primary key 1 ({})\ncopy it to every node, set \
+        "created {shown_path} with primary key 1 ({})\ncopy it to every node, set \
          `cluster.keys_file` to its path, and keep it secret\n",
         ring.first().fingerprint()
     );
     if std::fs::metadata(path).is_ok_and(|file| file.uid() == 0) {
-        text +=
-            &format!("the file is owned by root; if the node runs as another user, run `chown USER \
-                 {place}`\n");
+        text += &format!(
+            "the file is owned by root; if the node runs as another user, run `chown USER \
+                 {shown_path}`\n"
+        );
     }
     Ok(text)
 }
 
-/// Shows the names of the keys, and nothing that would help to guess them.
+/// Lists the key IDs and fingerprints, which reveal nothing about the keys.
 ///
 /// # Errors
 /// The file cannot be read.
@@ -69,16 +70,18 @@ pub fn list(path: &Path) -> Result<String, KeysError> {
         text += &format!("{:3}  {}     {what}\n", key.id, key.fingerprint());
     }
     if file::open_to_others(path) {
-        text += &format!("warning: other users can read the file; run `chmod 600 {}`\n", path.display());
+        text += &format!(
+            "warning: other users can read the file; run `chmod 600 {}`\n",
+            path.display()
+        );
     }
     Ok(text)
 }
 
-/// Step one of a rotation: a new key that opens and does not seal; with `from`, the keys of that
-/// file.
+/// Rotation step 1: adds a new key, or the keys in `from`, for decryption only.
 ///
 /// # Errors
-/// A file cannot be read or written, or there is no room.
+/// A file cannot be read or written, or the keyring is full.
 pub fn install(path: &Path, from: Option<&Path>) -> Result<String, KeysError> {
     let mut ring = file::read(path)?;
     let added = match from {
@@ -98,32 +101,35 @@ pub fn install(path: &Path, from: Option<&Path>) -> Result<String, KeysError> {
         text += &format!("installed key {} ({}) for decryption only\n", key.id, key.fingerprint());
     }
     let next = added.last().copied().unwrap_or(KeyId::MIN);
-    Ok(text + &format!("once every node has it (check with `tidegate members`), run `tidegate keys use \
-         {next}`\n"))
+    Ok(text
+        + &format!(
+            "once every node has it (check with `tidegate members`), run `tidegate keys use \
+         {next}`\n"
+        ))
 }
 
-/// Step two: the key seals; the one before still opens.
+/// Rotation step 2: makes the key primary. The previous primary key still decrypts.
 ///
 /// # Errors
-/// The file cannot be read or written, or holds no such key.
+/// The file cannot be read or written, or has no such key.
 pub fn put_first(path: &Path, id: KeyId) -> Result<String, KeysError> {
     let mut ring = file::read(path)?;
-    let former = ring.first().id;
-    if former == id {
+    let previous = ring.first().id;
+    if previous == id {
         return Ok(format!("key {id} is already the primary key\n"));
     }
     ring.put_first(id)?;
     file::replace(path, &ring)?;
     Ok(format!(
-        "key {id} is now the primary key, and key {former} only decrypts\nonce every node \
-         uses key {id}, run `tidegate keys remove {former}`\n"
+        "key {id} is now the primary key, and key {previous} only decrypts\nonce every node \
+         uses key {id}, run `tidegate keys remove {previous}`\n"
     ))
 }
 
-/// Step three: the key is gone.
+/// Rotation step 3: removes the key.
 ///
 /// # Errors
-/// The file cannot be read or written, holds no such key, or the key seals.
+/// The file cannot be read or written, or the key is unknown or primary.
 pub fn remove(path: &Path, id: KeyId) -> Result<String, KeysError> {
     let mut ring = file::read(path)?;
     ring.remove(id)?;

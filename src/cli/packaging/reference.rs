@@ -2,7 +2,7 @@
 
 use clap::{Arg, Command, CommandFactory as _};
 
-use super::MORE;
+use super::EXTRA_SECTIONS;
 use crate::cli::Cli;
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/cli.md");
@@ -65,7 +65,7 @@ fn page() -> String {
     for command in commands {
         page += &section(command, &common);
     }
-    for (title, entries) in MORE {
+    for (title, entries) in EXTRA_SECTIONS {
         let title = format!("{}{}", &title[..1], title[1..].to_lowercase());
         page += &format!("\n## {title}\n\n");
         page.extend(entries.iter().map(|(name, text)| format!("- `{name}`: {}\n", sentence(text))));

@@ -1,20 +1,20 @@
 //! Draws the rows of a view, in as many columns as fit.
 
+use crate::admin::overview::verdict::Level;
 use ratatui::Frame;
 use ratatui::layout::{Alignment, Constraint, Rect};
 use ratatui::style::{Style, Stylize};
 use ratatui::text::{Span, Text};
 use ratatui::widgets::{Cell, Row, Table};
-use crate::admin::overview::verdict::Level;
 
 use super::levels::{color, mark};
 use super::rows::{self, Align};
 use super::state::State;
 
-/// Blanks between columns.
+/// Spaces between columns.
 const GAP: u16 = 2;
-/// No column takes more, as long as others follow it.
-const WIDEST: usize = 60;
+/// Maximum width of any column except the last.
+const MAX_COLUMN_WIDTH: usize = 60;
 
 pub(super) fn draw(frame: &mut Frame<'_>, state: &State, area: Rect) {
     let table = &state.table;
@@ -23,10 +23,11 @@ pub(super) fn draw(frame: &mut Frame<'_>, state: &State, area: Rect) {
         frame.render_widget(Text::from(why).dim(), area);
         return;
     }
-    // What is unwell is marked by more than its colour. Where all is well, the marks take no room.
+    // Unhealthy rows get a marker, so that color is not the only signal. The marker column is
+    // omitted if all rows are healthy.
     let marked = table.rows.iter().any(|row| row.level != Level::Good);
     let widths = widths(table, marked);
-    let shown = fitting(&widths, area.width);
+    let shown = columns_that_fit(&widths, area.width);
     let limits = widths[..shown].iter().enumerate().map(|(at, width)| {
         let last = at + 1 == shown && table.head[at].1 == Align::Text;
         if last { Constraint::Fill(1) } else { Constraint::Length(*width) }
@@ -71,18 +72,18 @@ fn aligned(text: String, align: Align) -> Text<'static> {
 fn widths(table: &rows::Table, marked: bool) -> Vec<u16> {
     let width = |(at, (name, _)): (usize, &(&str, Align))| {
         let cells = table.rows.iter().map(|row| Span::raw(&*row.cells[at].text).width());
-        let widest = cells.max().unwrap_or(0).min(WIDEST).max(name.len());
+        let widest = cells.max().unwrap_or(0).min(MAX_COLUMN_WIDTH).max(name.len());
         (widest + if at == 0 && marked { 3 } else { 0 }) as u16
     };
     table.head.iter().enumerate().map(width).collect()
 }
 
-/// How many of the columns fit whole, or nearly so for the last one; at least two.
-fn fitting(widths: &[u16], room: u16) -> usize {
-    const LEAST: u16 = 10;
+/// Returns how many columns fit, at least two. The last one may be truncated.
+fn columns_that_fit(widths: &[u16], available: u16) -> usize {
+    const MIN_LAST_WIDTH: u16 = 10;
     let mut taken = 0;
     let fits = |width: &&u16| {
-        let fits = taken + (**width).min(LEAST) <= room;
+        let fits = taken + (**width).min(MIN_LAST_WIDTH) <= available;
         taken += **width + GAP;
         fits
     };

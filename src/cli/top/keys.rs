@@ -1,21 +1,21 @@
-//! What keys do: those of `htop`, and a letter for each order.
+//! Key bindings: the same as in `htop`, plus a letter for each action.
 
-use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use crate::admin::overview::{BackendRow, RuleRow};
+use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
-use super::actions::{Order, Question};
+use super::actions::{Action, Prompt};
 use super::rows::{Sort, Subject};
 use super::state::{Mode, State};
 use super::view::View;
 
-/// What a key asks for beyond the screen.
+/// The result of a key press that the UI loop must carry out.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Wish {
+pub(super) enum Effect {
     Quit,
     Suspend,
-    /// Something else has written to the terminal.
+    /// Repaint the screen, after another program wrote to the terminal.
     Redraw,
-    Order(Order),
+    Action(Action),
 }
 
 pub(super) const HELP: &str = "\
@@ -36,7 +36,7 @@ q F10          quit
 
 !! critical    ! warning";
 
-/// The keys that the last line names, in the order in which they give way to a narrow terminal.
+/// The key hints in the footer. A narrow terminal drops them from the end.
 pub(super) fn hints(view: View) -> Vec<(&'static str, &'static str)> {
     let mut hints = vec![("F1", "Help"), ("F10", "Quit"), ("F4", "Filter")];
     match view {
@@ -49,56 +49,58 @@ pub(super) fn hints(view: View) -> Vec<(&'static str, &'static str)> {
     hints
 }
 
-/// What `key` asks for that the screen cannot do itself.
-pub(super) fn press(state: &mut State, key: KeyEvent) -> Option<Wish> {
+/// Applies `key` to the state, and returns any effect for the UI loop.
+pub(super) fn press(state: &mut State, key: KeyEvent) -> Option<Effect> {
     if key.modifiers.contains(KeyModifiers::CONTROL) {
         return match key.code {
-            KeyCode::Char('c') => Some(Wish::Quit),
-            KeyCode::Char('z') => Some(Wish::Suspend),
-            KeyCode::Char('l') => Some(Wish::Redraw),
+            KeyCode::Char('c') => Some(Effect::Quit),
+            KeyCode::Char('z') => Some(Effect::Suspend),
+            KeyCode::Char('l') => Some(Effect::Redraw),
             _ => None,
         };
     }
     match std::mem::replace(&mut state.mode, Mode::Browse) {
-        Mode::Ask(question) => answer(state, question, key.code),
+        Mode::Confirm(prompt) => handle_prompt_key(state, prompt, key.code),
         Mode::Filter => {
-            write_filter(state, key.code);
+            edit_filter(state, key.code);
             None
         }
         Mode::Browse => command(state, key.code),
-        Mode::Help | Mode::Details | Mode::Said(_) => None,
+        Mode::Help | Mode::Details | Mode::Notice(_) => None,
     }
 }
 
-fn answer(state: &mut State, mut question: Question, key: KeyCode) -> Option<Wish> {
-    let order = match (&mut question.typed, key) {
-        (None, KeyCode::Char('y' | 'Y')) => Some(question.order),
-        (None, KeyCode::Char('c')) => match question.order {
-            Order::Drain { backend, force, .. } => Some(Order::Drain { backend, cut: true, force }),
+fn handle_prompt_key(state: &mut State, mut prompt: Prompt, key: KeyCode) -> Option<Effect> {
+    let action = match (&mut prompt.typed, key) {
+        (None, KeyCode::Char('y' | 'Y')) => Some(prompt.action),
+        (None, KeyCode::Char('c')) => match prompt.action {
+            Action::Drain { backend, force, .. } => {
+                Some(Action::Drain { backend, cut: true, force })
+            }
             _ => None,
         },
-        (Some(_), KeyCode::Enter) => question.filled(),
+        (Some(_), KeyCode::Enter) => prompt.complete(),
         (Some(typed), KeyCode::Char(c)) => {
             typed.push(c);
-            state.mode = Mode::Ask(question);
+            state.mode = Mode::Confirm(prompt);
             return None;
         }
         (Some(typed), KeyCode::Backspace) => {
             typed.pop();
-            state.mode = Mode::Ask(question);
+            state.mode = Mode::Confirm(prompt);
             return None;
         }
         (Some(_), key) if key != KeyCode::Esc => {
-            state.mode = Mode::Ask(question);
+            state.mode = Mode::Confirm(prompt);
             return None;
         }
         _ => None,
     };
-    state.message = if order.is_some() { "…" } else { "nothing was changed" }.to_owned();
-    order.map(Wish::Order)
+    state.message = if action.is_some() { "…" } else { "nothing was changed" }.to_owned();
+    action.map(Effect::Action)
 }
 
-fn write_filter(state: &mut State, key: KeyCode) {
+fn edit_filter(state: &mut State, key: KeyCode) {
     match key {
         KeyCode::Enter => return,
         KeyCode::Esc => state.filter.clear(),
@@ -109,29 +111,29 @@ fn write_filter(state: &mut State, key: KeyCode) {
     if key != KeyCode::Esc {
         state.mode = Mode::Filter;
     }
-    state.arrange();
+    state.rebuild_table();
 }
 
-fn command(state: &mut State, key: KeyCode) -> Option<Wish> {
+fn command(state: &mut State, key: KeyCode) -> Option<Effect> {
     state.message.clear();
     match key {
-        KeyCode::Char('q') | KeyCode::F(10) => return Some(Wish::Quit),
+        KeyCode::Char('q') | KeyCode::F(10) => return Some(Effect::Quit),
         KeyCode::Char('h' | '?') | KeyCode::F(1) => state.mode = Mode::Help,
         KeyCode::Char('/' | '\\') | KeyCode::F(3 | 4) => state.mode = Mode::Filter,
         KeyCode::Enter if state.row().is_some() => state.mode = Mode::Details,
         KeyCode::Char(' ') => {
             state.paused = !state.paused;
-            state.arrange();
+            state.rebuild_table();
         }
         KeyCode::Esc => {
             state.filter.clear();
-            state.arrange();
+            state.rebuild_table();
         }
-        KeyCode::Tab | KeyCode::Right => state.show(state.view.beside(1)),
-        KeyCode::BackTab | KeyCode::Left => state.show(state.view.beside(-1)),
+        KeyCode::Tab | KeyCode::Right => state.show(state.view.offset(1)),
+        KeyCode::BackTab | KeyCode::Left => state.show(state.view.offset(-1)),
         KeyCode::Char(digit @ '1'..='8') => state.show(View::ALL[digit as usize - '1' as usize]),
-        KeyCode::Char('>') | KeyCode::F(6) => sort_beside(state, 1),
-        KeyCode::Char('<') => sort_beside(state, -1),
+        KeyCode::Char('>') | KeyCode::F(6) => cycle_sort_column(state, 1),
+        KeyCode::Char('<') => cycle_sort_column(state, -1),
         KeyCode::Char('I') => {
             let sort = state.sort().unwrap_or(Sort { column: 0, reversed: false });
             state.sort_by(Some(Sort { reversed: !sort.reversed, ..sort }));
@@ -142,56 +144,56 @@ fn command(state: &mut State, key: KeyCode) -> Option<Wish> {
         KeyCode::PageUp => state.select(state.selected.saturating_sub(state.page)),
         KeyCode::Home | KeyCode::Char('g') => state.select(0),
         KeyCode::End | KeyCode::Char('G') => state.select(usize::MAX),
-        KeyCode::F(9) => ask(state, 'd'),
-        KeyCode::F(7) => ask(state, '-'),
-        KeyCode::F(8) => ask(state, '+'),
-        KeyCode::Char(c @ ('d' | 'u' | 'w' | 'b' | 'R')) => ask(state, c),
+        KeyCode::F(9) => open_prompt(state, 'd'),
+        KeyCode::F(7) => open_prompt(state, '-'),
+        KeyCode::F(8) => open_prompt(state, '+'),
+        KeyCode::Char(c @ ('d' | 'u' | 'w' | 'b' | 'R')) => open_prompt(state, c),
         _ => {}
     }
     None
 }
 
-/// The order of the view itself stands before the first column and behind the last.
-fn sort_beside(state: &mut State, steps: isize) {
+/// Moves the sort column by `steps`. The cycle includes the view's default order.
+fn cycle_sort_column(state: &mut State, steps: isize) {
     let columns = state.table.head.len() as isize;
     let at = state.sort().map_or(0, |sort| sort.column as isize + 1) + steps;
     let column = at.rem_euclid(columns + 1) as usize;
     state.sort_by(column.checked_sub(1).map(|column| Sort { column, reversed: false }));
 }
 
-/// Asks whether to do with the selected row what the key stands for.
-fn ask(state: &mut State, key: char) {
+/// Opens the confirmation prompt for the action bound to `key`.
+fn open_prompt(state: &mut State, key: char) {
     if let Some(why) = &state.overview.read_only {
-        state.mode = Mode::Said(why.clone());
+        state.mode = Mode::Notice(why.clone());
         return;
     }
     let subject = state.row().map(|row| row.subject.clone()).unwrap_or_default();
-    let question = match (key, subject) {
-        ('R', _) => Question::yes_or_no(
+    let prompt = match (key, subject) {
+        ('R', _) => Prompt::yes_or_no(
             format!(
                 "Reload the configuration on {}? An invalid file changes nothing.",
                 state.overview.node
             ),
-            Order::Reload,
+            Action::Reload,
         ),
-        ('b', Subject::Client(client)) => Question::ban(Some(&client)),
-        ('b', _) => Question::ban(None),
+        ('b', Subject::Client(client)) => Prompt::ban(Some(&client)),
+        ('b', _) => Prompt::ban(None),
         ('u', Subject::Ban(client)) => {
-            Question::yes_or_no(format!("Unban {client}?"), Order::Unban { client })
+            Prompt::yes_or_no(format!("Unban {client}?"), Action::Unban { client })
         }
-        ('d', Subject::Backend { address, .. }) => Question::yes_or_no(
+        ('d', Subject::Backend { address, .. }) => Prompt::yes_or_no(
             format!(
                 "Drain {address} on every node, in {}? Open connections are not closed.",
-                places(&state.overview.backends, &address)
+                affected_pools(&state.overview.backends, &address)
             ),
-            Order::Drain { backend: address, cut: false, force: false },
+            Action::Drain { backend: address, cut: false, force: false },
         ),
-        ('u', Subject::Backend { address, .. }) => Question::yes_or_no(
+        ('u', Subject::Backend { address, .. }) => Prompt::yes_or_no(
             format!(
                 "Undrain {address} on every node, in {}?",
-                places(&state.overview.backends, &address)
+                affected_pools(&state.overview.backends, &address)
             ),
-            Order::Undrain { backend: address },
+            Action::Undrain { backend: address },
         ),
         ('w' | '-' | '+', Subject::Backend { rule, name, weight, .. }) => {
             let weight = match key {
@@ -199,17 +201,17 @@ fn ask(state: &mut State, key: char) {
                 '+' => weight.saturating_add(1),
                 _ => weight,
             };
-            Question::weight(rule_and_route(&state.overview.rules, &rule), &name, weight)
+            Prompt::weight(rule_and_route(&state.overview.rules, &rule), &name, weight)
         }
         _ => {
             state.message = "select a backend or a ban first".to_owned();
             return;
         }
     };
-    state.mode = Mode::Ask(question);
+    state.mode = Mode::Confirm(prompt);
 }
 
-/// `web/api` is the route `api` of `web`, unless a rule has that name itself.
+/// Splits `web/api` into rule and route, unless a rule has that exact name.
 fn rule_and_route<'a>(rules: &[RuleRow], name: &'a str) -> (&'a str, &'a str) {
     match name.rsplit_once('/') {
         Some(parts) if rules.iter().all(|row| row.rule != name) => parts,
@@ -217,20 +219,21 @@ fn rule_and_route<'a>(rules: &[RuleRow], name: &'a str) -> (&'a str, &'a str) {
     }
 }
 
-/// The rules and routes that send to `address`, by whichever name: a drain is for all of them.
-fn places(backends: &[BackendRow], address: &str) -> String {
-    const MOST: usize = 5;
-    let is_it = |of: &&BackendRow| of.address == address || of.name == address;
-    let mut rules: Vec<&str> = backends.iter().filter(is_it).map(|of| &*of.rule).collect();
-    // One with several addresses has a row for each.
+/// Lists the rules and routes that use `address`, directly or by hostname. A drain affects all of
+/// them.
+fn affected_pools(backends: &[BackendRow], address: &str) -> String {
+    const MAX_LISTED: usize = 5;
+    let uses_address = |of: &&BackendRow| of.address == address || of.name == address;
+    let mut rules: Vec<&str> = backends.iter().filter(uses_address).map(|of| &*of.rule).collect();
+    // A backend with several addresses has one row per address.
     rules.dedup();
     match &rules[..] {
         [] => "no rule".to_owned(),
-        [first @ .., last] if (1..MOST).contains(&first.len()) => {
+        [first @ .., last] if (1..MAX_LISTED).contains(&first.len()) => {
             format!("{} and {last}", first.join(", "))
         }
         [one] => (*one).to_owned(),
-        all => format!("{} rules and routes: {}, …", all.len(), all[..MOST - 1].join(", ")),
+        all => format!("{} rules and routes: {}, …", all.len(), all[..MAX_LISTED - 1].join(", ")),
     }
 }
 
@@ -259,89 +262,89 @@ mod tests {
         state
     }
 
-    fn keys(state: &mut State, keys: &str) -> Option<Wish> {
+    fn keys(state: &mut State, keys: &str) -> Option<Effect> {
         keys.chars().filter_map(|key| press(state, KeyCode::Char(key).into())).last()
     }
 
-    fn drain(cut: bool, force: bool) -> Order {
-        Order::Drain { backend: "10.0.0.10:80".into(), cut, force }
+    fn drain(cut: bool, force: bool) -> Action {
+        Action::Drain { backend: "10.0.0.10:80".into(), cut, force }
     }
 
     #[test]
-    fn a_backend_is_drained_after_a_yes_and_the_last_one_after_two() {
+    fn drain_needs_confirmation_and_the_last_backend_needs_two() {
         let mut state = state();
         assert_eq!(keys(&mut state, "jdn"), None);
         assert_eq!(state.message, "nothing was changed");
-        assert_eq!(keys(&mut state, "dc"), Some(Wish::Order(drain(true, false))));
-        assert_eq!(keys(&mut state, "dy"), Some(Wish::Order(drain(false, false))));
+        assert_eq!(keys(&mut state, "dc"), Some(Effect::Action(drain(true, false))));
+        assert_eq!(keys(&mut state, "dy"), Some(Effect::Action(drain(false, false))));
         let target = "localhost:1".parse().unwrap();
         let refused = ClientError::LastUsable(target, vec!["web".into()]);
         state.done(Err(refused), drain(false, false));
-        assert_eq!(keys(&mut state, "y"), Some(Wish::Order(drain(false, true))));
+        assert_eq!(keys(&mut state, "y"), Some(Effect::Action(drain(false, true))));
     }
 
     #[test]
-    fn a_yes_is_for_the_backend_that_was_asked_about_wherever_its_row_has_gone() {
+    fn confirmation_applies_to_the_prompted_backend_after_rows_move() {
         let mut state = state();
         keys(&mut state, "d");
         let backends = vec![backend("10.0.0.99:80", "down"), backend("10.0.0.8:80", "up")];
-        state.take(Ok(Box::new(Overview { backends, ..Overview::default() })));
-        let asked = Order::Drain { backend: "10.0.0.8:80".into(), cut: false, force: false };
-        assert_eq!(keys(&mut state, "y"), Some(Wish::Order(asked)));
+        state.update(Ok(Box::new(Overview { backends, ..Overview::default() })));
+        let asked = Action::Drain { backend: "10.0.0.8:80".into(), cut: false, force: false };
+        assert_eq!(keys(&mut state, "y"), Some(Effect::Action(asked)));
     }
 
     #[test]
-    fn a_drain_names_all_rules_that_lose_the_backend() {
+    fn drain_prompt_lists_every_affected_rule() {
         let of = |rule: &str| BackendRow { rule: rule.into(), ..backend("10.0.0.10:80", "up") };
         let other = BackendRow { rule: "none".into(), ..backend("10.0.0.8:80", "up") };
         let mut all = vec![of("web"), of("web"), other];
-        let said = |all: &[BackendRow]| places(all, "10.0.0.10:80");
-        assert_eq!(said(&all), "web");
+        let listed = |all: &[BackendRow]| affected_pools(all, "10.0.0.10:80");
+        assert_eq!(listed(&all), "web");
         let by_name = BackendRow { name: "app:80".into(), ..of("api") };
         all.extend([by_name, of("site")]);
-        assert_eq!(said(&all), "web, api and site");
+        assert_eq!(listed(&all), "web, api and site");
         all.extend(["a", "b", "c"].map(of));
-        assert_eq!(said(&all), "6 rules and routes: web, api, site, a, …");
+        assert_eq!(listed(&all), "6 rules and routes: web, api, site, a, …");
 
         let mut state = state();
         keys(&mut state, "d");
-        let Mode::Ask(question) = &state.mode else { panic!("{:?}", state.mode) };
-        assert!(question.text.contains("on every node, in web? Open"), "{}", question.text);
+        let Mode::Confirm(prompt) = &state.mode else { panic!("{:?}", state.mode) };
+        assert!(prompt.text.contains("on every node, in web? Open"), "{}", prompt.text);
     }
 
     #[test]
-    fn what_the_node_has_refused_is_shown_and_it_is_no_longer_at_it() {
+    fn rejected_action_replaces_the_progress_message_with_the_error() {
         let mut state = state();
         keys(&mut state, "Ry");
         assert_eq!(state.message, "…");
         let target = "localhost:1".parse().unwrap();
-        state.done(Err(ClientError::Refused(target, "no file".into())), Order::Reload);
+        state.done(Err(ClientError::Refused(target, "no file".into())), Action::Reload);
         assert!(
             state.message.is_empty()
-                && matches!(&state.mode, Mode::Said(why) if why.contains("no file"))
+                && matches!(&state.mode, Mode::Notice(why) if why.contains("no file"))
         );
     }
 
     #[test]
-    fn a_weight_is_typed_and_no_letter_of_it_is_a_command() {
+    fn weight_prompt_does_not_treat_input_as_commands() {
         let mut state = state();
         press(&mut state, KeyCode::F(8).into());
         press(&mut state, KeyCode::Backspace.into());
         assert_eq!(keys(&mut state, "1q"), None);
         press(&mut state, KeyCode::Backspace.into());
         let (rule, route, backend) = ("web".to_owned(), String::new(), "10.0.0.8:80".to_owned());
-        let order = Order::Weigh { rule, route, backend, weight: "1".into(), force: false };
-        assert_eq!(press(&mut state, KeyCode::Enter.into()), Some(Wish::Order(order)));
+        let action = Action::SetWeight { rule, route, backend, weight: "1".into(), force: false };
+        assert_eq!(press(&mut state, KeyCode::Enter.into()), Some(Effect::Action(action)));
     }
 
     #[test]
-    fn the_weight_of_a_rule_leaves_its_routes_alone() {
+    fn weight_change_on_a_rule_excludes_its_routes() {
         let mut state = state();
         keys(&mut state, "w");
-        let Some(Wish::Order(order)) = press(&mut state, KeyCode::Enter.into()) else {
+        let Some(Effect::Action(action)) = press(&mut state, KeyCode::Enter.into()) else {
             panic!("{:?}", state.mode)
         };
-        let (_, body) = order.command().unwrap();
+        let (_, body) = action.command().unwrap();
         assert_eq!((body["rule"].as_str(), body["route"].as_str()), (Some("web"), Some("")));
         let rules = [RuleRow { rule: "a/b".into(), ..RuleRow::default() }];
         let parts = ["web", "web/api#2", "a/b", "a/b/c"].map(|name| rule_and_route(&rules, name));
@@ -349,18 +352,18 @@ mod tests {
     }
 
     #[test]
-    fn a_filter_takes_all_letters_and_the_selection_stays_within() {
+    fn filter_captures_all_keys_and_clamps_the_selection() {
         let mut state = state();
         keys(&mut state, "G/.8:");
         assert_eq!((state.table.rows.len(), state.selected), (1, 0));
         press(&mut state, KeyCode::Enter.into());
-        assert_eq!(keys(&mut state, "q"), Some(Wish::Quit));
+        assert_eq!(keys(&mut state, "q"), Some(Effect::Quit));
         press(&mut state, KeyCode::Esc.into());
         assert_eq!(state.table.rows.len(), 2);
     }
 
     #[test]
-    fn the_selection_stays_with_its_row_when_others_go_wrong() {
+    fn selection_follows_its_row_when_the_order_changes() {
         let mut state = state();
         keys(&mut state, "j");
         let backends = vec![
@@ -368,12 +371,12 @@ mod tests {
             backend("10.0.0.8:80", "up"),
             backend("10.0.0.99:80", "down"),
         ];
-        state.take(Ok(Box::new(Overview { backends, ..Overview::default() })));
+        state.update(Ok(Box::new(Overview { backends, ..Overview::default() })));
         assert_eq!((state.selected, &*state.row().unwrap().cells[1].text), (2, "10.0.0.10:80"));
     }
 
     #[test]
-    fn columns_are_sorted_by_in_turn() {
+    fn sort_keys_cycle_through_the_columns() {
         let mut state = state();
         let first = |state: &State| state.table.rows[0].cells[1].text.clone();
         assert_eq!(first(&state), "10.0.0.8:80");
@@ -386,11 +389,11 @@ mod tests {
     }
 
     #[test]
-    fn where_the_listener_only_reads_nothing_is_asked() {
+    fn read_only_admin_api_disables_actions() {
         let mut state = state();
         state.overview.read_only = Some("set admin.tls".into());
         assert_eq!(keys(&mut state, "d"), None);
-        assert_eq!(state.mode, Mode::Said("set admin.tls".into()));
+        assert_eq!(state.mode, Mode::Notice("set admin.tls".into()));
         assert_eq!(keys(&mut state, "y"), None);
     }
 }

@@ -1,11 +1,11 @@
-//! How it is seen that something is wrong.
+//! Colors and markers for severity levels.
 
-use ratatui::style::{Color, Style};
 use crate::admin::overview::verdict::Level;
+use ratatui::style::{Color, Style};
 
 use super::state::State;
 
-/// Colours stand beside the marks, for those who see them and want them.
+/// The style for `level`. Color only supplements the markers, and `NO_COLOR` disables it.
 pub(super) fn color(state: &State, level: Level) -> Style {
     match level {
         Level::Warn if state.colored => Style::new().fg(Color::Yellow),

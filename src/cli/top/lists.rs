@@ -1,4 +1,4 @@
-//! What stands in each list: the rows of the overview, and the events, as text.
+//! Converts the overview and the events into the table rows of each view.
 
 use crate::admin::api_types::{Ban, Event};
 use crate::admin::humanize::{self, count, seconds};
@@ -7,7 +7,7 @@ use crate::admin::overview::verdict::{LONG_WAIT_S, Level};
 use crate::admin::overview::{BackendRow, CertificateRow, LimitRow, NodeRow, Overview, RuleRow};
 
 use super::rows::Align::{Number, Text};
-use super::rows::{Cell, Row, Sort, Subject, Table, figure, part, sorted, time, whole};
+use super::rows::{Cell, Row, Sort, Subject, Table, decimal, integer, part, sorted, time};
 use super::view::View;
 
 /// The rows of `view`.
@@ -103,7 +103,7 @@ fn rule(rule: &RuleRow) -> Row {
         Some("") => "  (own backends)".to_owned(),
         Some(route) => format!("  {route}"),
     };
-    let mbit = |bytes: f64| figure(bytes * 8.0 / 1e6);
+    let mbit = |bytes: f64| decimal(bytes * 8.0 / 1e6);
     let level = match rule {
         RuleRow { backends_up: 0, backends_total: 1.., .. } => Level::Bad,
         RuleRow { errors, longest_wait_s, .. }
@@ -118,10 +118,10 @@ fn rule(rule: &RuleRow) -> Row {
     Row {
         cells: vec![
             name.into(),
-            figure(rule.rate),
-            figure(rule.errors),
-            figure(rule.p50),
-            figure(rule.p99),
+            decimal(rule.rate),
+            decimal(rule.errors),
+            decimal(rule.p50),
+            decimal(rule.p99),
             open(rule),
             if of_route { Cell::default() } else { part(rule.backends_up, rule.backends_total) },
             mbit(rule.up),
@@ -133,9 +133,10 @@ fn rule(rule: &RuleRow) -> Row {
     }
 }
 
-/// `87/100`, and who waits when somebody does: `100/100, 12 wait 3s`.
+/// Formats open connections and their limit as `87/100`, or with a queue as `100/100, 12 queued
+/// 3s`.
 fn open(rule: &RuleRow) -> Cell {
-    let mut open = whole(rule.active);
+    let mut open = integer(rule.active);
     if rule.active.is_none() {
         open.text.clear();
     }
@@ -161,9 +162,9 @@ fn backend(backend: &BackendRow) -> Row {
             (&backend.state).into(),
             time(backend.since_s),
             part(up, backend.votes.len()),
-            figure(backend.latency_ms),
-            whole(backend.active),
-            whole(u64::from(backend.weight)),
+            decimal(backend.latency_ms),
+            integer(backend.active),
+            integer(u64::from(backend.weight)),
             backend.why.as_ref().unwrap_or(&backend.check).into(),
         ],
         level: match backend.state.as_str() {
@@ -190,8 +191,8 @@ fn limit(limit: &LimitRow) -> Row {
             (&limit.rule).into(),
             counts.into(),
             Cell { value: Some(limit.allowed), ..Cell::from(allowed) },
-            figure(limit.admitted),
-            figure(limit.refused),
+            decimal(limit.admitted),
+            decimal(limit.refused),
         ],
         level: if limit.refused > 0.0 { Level::Warn } else { Level::Good },
         ..Row::default()
@@ -205,7 +206,7 @@ fn client(client: &LimitedClient) -> Row {
         cells: vec![
             (&client.client).into(),
             (&client.limit).into(),
-            whole(client.refused_5m),
+            integer(client.refused_5m),
             time(client.last_s),
             (&client.counts).into(),
             nodes.join(", ").into(),
@@ -223,8 +224,8 @@ fn node(node: &NodeRow) -> Row {
             (&node.name).into(),
             state.to_owned().into(),
             time(node.since_s),
-            figure(node.round_trip_ms),
-            whole(node.connections),
+            decimal(node.round_trip_ms),
+            integer(node.connections),
             if node.drift { format!("{config} differs") } else { config }.into(),
             (&node.address).into(),
             (&node.version).into(),
@@ -240,7 +241,8 @@ fn node(node: &NodeRow) -> Row {
     }
 }
 
-/// Day and time, UTC: `12-23 03:04:05`. In a quiet cluster the latest event may be of yesterday.
+/// Formats the time in UTC as `12-23 03:04:05`. It includes the date, because the latest event may
+/// be a day old.
 pub(super) fn when(event: &Event) -> String {
     event.time.get(5..19).unwrap_or(&event.time).replace('T', " ")
 }
@@ -253,7 +255,7 @@ fn event(event: &Event) -> Row {
     }
 }
 
-/// What was wrong then may be well now, so nothing is worse than a warning.
+/// Events are warnings at most, because the problem may have been resolved since.
 pub(super) fn event_level(kind: &str) -> Level {
     match kind {
         "node_failed"
@@ -310,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_stand_in_the_order_of_their_numbers_and_the_lost_one_first() {
+    fn nodes_sort_naturally_with_failed_nodes_first() {
         let node = |name: &str, state: &str, open| NodeRow {
             name: name.into(),
             state: state.into(),
@@ -334,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_is_told_while_somebody_does() {
+    fn open_column_shows_the_queue_when_it_is_not_empty() {
         let full = RuleRow { active: Some(99), ..RuleRow::default() };
         let text = |row: &RuleRow| rule(row).cells[5].text.clone();
         assert_eq!(text(&full), "99");

@@ -1,4 +1,4 @@
-//! Rows of text, whatever they are about, and their order.
+//! Generic table rows and cells, and their sort order.
 
 use std::cmp::Ordering;
 
@@ -8,13 +8,13 @@ use crate::base::text::printable;
 
 use super::view::View;
 
-/// Longest text of a cell, characters.
-const LONGEST: usize = 500;
+/// Maximum number of characters in a cell.
+const MAX_CHARS: usize = 500;
 
-/// A view.
+/// The contents of one view.
 #[derive(Default)]
 pub(super) struct Table {
-    /// Names of the columns; numbers stand at the right.
+    /// Column headings and their alignment.
     pub(super) head: &'static [(&'static str, Align)],
     pub(super) rows: Vec<Row>,
 }
@@ -29,12 +29,12 @@ pub(super) enum Align {
 pub(super) struct Row {
     pub(super) cells: Vec<Cell>,
     pub(super) level: Level,
-    /// It stays below the row before it: a route of a rule.
+    /// Keeps this row below the previous one when sorting, as for a route of a rule.
     pub(super) below: bool,
     pub(super) subject: Subject,
 }
 
-/// What can be done something about in a row.
+/// The object that actions on a row apply to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) enum Subject {
     #[default]
@@ -42,7 +42,7 @@ pub(super) enum Subject {
     Backend {
         rule: String,
         address: String,
-        /// As configured.
+        /// The backend's configured name.
         name: String,
         weight: u32,
     },
@@ -54,18 +54,18 @@ pub(super) enum Subject {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Cell {
     pub(super) text: String,
-    /// What it is sorted by; without it the text counts.
+    /// The sort key. Cells without one sort by text.
     pub(super) value: Option<f64>,
 }
 
-/// The column that a view is sorted by, and whether the other way round.
+/// The sort column and direction of a view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Sort {
     pub(super) column: usize,
     pub(super) reversed: bool,
 }
 
-/// What is wrong stands first, unless they are to be sorted by a column.
+/// Sorts by the selected column, or by default with the most severe rows first.
 pub(super) fn sorted(rows: Vec<Row>, view: View, sort: Option<Sort>) -> Vec<Row> {
     let mut groups: Vec<Vec<Row>> = Vec::new();
     for row in rows {
@@ -74,7 +74,7 @@ pub(super) fn sorted(rows: Vec<Row>, view: View, sort: Option<Sort>) -> Vec<Row>
             _ => groups.push(vec![row]),
         }
     }
-    // What has an order of its own keeps it: the latest first, the next to end.
+    // The other views keep their natural order, such as newest first or next to expire.
     let named = matches!(view, View::Rules | View::Backends | View::Limits | View::Nodes);
     groups.sort_by(|a, b| match sort {
         Some(Sort { column, reversed }) => {
@@ -96,7 +96,7 @@ pub(super) fn sorted(rows: Vec<Row>, view: View, sort: Option<Sort>) -> Vec<Row>
 }
 
 impl Cell {
-    /// Figures stand with the greatest first, those that nobody knows last.
+    /// Numbers sort in descending order, with unknown values last.
     fn cmp(&self, other: &Cell) -> Ordering {
         match (self.value, other.value) {
             (None, None) => natural_order(&self.text, &other.text),
@@ -109,19 +109,19 @@ impl Cell {
 }
 
 impl<T: AsRef<str>> From<T> for Cell {
-    /// Much of the text is that of users, clients and backends, which give a terminal no orders.
+    /// Escapes control characters, because much of the text comes from clients and backends.
     fn from(text: T) -> Cell {
-        Cell { text: printable(text.as_ref(), LONGEST), value: None }
+        Cell { text: printable(text.as_ref(), MAX_CHARS), value: None }
     }
 }
 
-/// A cell that shows `value` as `shown` writes it, or a dash.
+/// A numeric cell formatted by `shown`, or a dash if the value is unknown.
 fn number(value: Option<f64>, shown: impl Fn(f64) -> String) -> Cell {
     Cell { text: value.map_or_else(|| "-".to_owned(), shown), value }
 }
 
-/// Three digits where there are few, whole numbers where there are many.
-pub(super) fn figure(value: impl Into<Option<f64>>) -> Cell {
+/// Shows two decimals below 10, one below 100, and none above that.
+pub(super) fn decimal(value: impl Into<Option<f64>>) -> Cell {
     number(value.into(), |value| match value {
         0.0 => "0".to_owned(),
         value if value < 10.0 => format!("{value:.2}"),
@@ -130,7 +130,7 @@ pub(super) fn figure(value: impl Into<Option<f64>>) -> Cell {
     })
 }
 
-pub(super) fn whole(value: impl Into<Option<u64>>) -> Cell {
+pub(super) fn integer(value: impl Into<Option<u64>>) -> Cell {
     number(value.into().map(|value| value as f64), |value| count(value as u64))
 }
 
@@ -138,7 +138,7 @@ pub(super) fn time(value: impl Into<Option<f64>>) -> Cell {
     number(value.into(), seconds)
 }
 
-/// `up` of `all`: those that lack most are the greatest.
+/// Shows `up/all`, and sorts by the number that are not up.
 pub(super) fn part(up: usize, all: usize) -> Cell {
     Cell { text: format!("{up}/{all}"), value: Some(all as f64 - up as f64) }
 }

@@ -1,13 +1,14 @@
-//! Draws the screen: the verdict on top, one list below it, the latest events, the keys at the bottom.
+//! Draws the screen, from top to bottom: health summary, selected view, latest events and key
+//! hints.
 
+use crate::admin::humanize::seconds;
+use crate::admin::overview::verdict::Level;
+use crate::base::text::printable;
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::Stylize;
 use ratatui::text::{Line, Span, Text};
 use ratatui::widgets::{Block, Clear, Paragraph, Wrap};
-use crate::admin::humanize::seconds;
-use crate::admin::overview::verdict::Level;
-use crate::base::text::printable;
 
 use super::columns;
 use super::keys::{HELP, hints};
@@ -16,17 +17,21 @@ use super::lists::{event_level, when};
 use super::state::{Mode, State};
 use super::view::View;
 
-/// Longest text of others on one line.
-const LONGEST: usize = 500;
-/// Problems that are shown one by one.
-const MOST_PROBLEMS: usize = 5;
-/// A lower screen leaves the latest events to their own list.
-const LOW: u16 = 20;
+/// Maximum number of characters of untrusted text on one line.
+const MAX_CHARS: usize = 500;
+/// Maximum number of problems listed below the summary.
+const MAX_PROBLEMS: usize = 5;
+/// Minimum terminal height for showing the latest events below the table.
+const MIN_HEIGHT_FOR_EVENTS: u16 = 20;
 
 pub(super) fn draw(frame: &mut Frame<'_>, state: &mut State) {
     let all = frame.area();
     let verdict = verdict(state, all);
-    let events = if all.height < LOW || state.view == View::Events { 0 } else { all.height / 5 };
+    let events = if all.height < MIN_HEIGHT_FOR_EVENTS || state.view == View::Events {
+        0
+    } else {
+        all.height / 5
+    };
     let [top, tabs, list, latest, bottom] = Layout::vertical([
         Constraint::Length(verdict.height() as u16),
         Constraint::Length(1),
@@ -35,7 +40,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, state: &mut State) {
         Constraint::Length(1),
     ])
     .areas(all);
-    // One row is the header's.
+    // The header takes one row.
     state.scroll(usize::from(list.height.saturating_sub(1)));
     frame.render_widget(verdict, top);
     frame.render_widget(views(state, tabs.width), tabs);
@@ -43,14 +48,14 @@ pub(super) fn draw(frame: &mut Frame<'_>, state: &mut State) {
     frame.render_widget(latest_events(state, latest.height), latest);
     frame.render_widget(footer(state, bottom.width), bottom);
     match &state.mode {
-        Mode::Ask(question) => {
-            let typed = question.typed.as_ref().map(|typed| format!("\n\n> {typed}▏"));
+        Mode::Confirm(prompt) => {
+            let typed = prompt.typed.as_ref().map(|typed| format!("\n\n> {typed}▏"));
             let typed = typed.unwrap_or_default();
-            popup(frame, &format!("{}{typed}\n\n{}", question.text, question.keys()));
+            popup(frame, &format!("{}{typed}\n\n{}", prompt.text, prompt.keys()));
         }
         Mode::Help => popup(frame, HELP),
         Mode::Details => popup(frame, &details(state)),
-        Mode::Said(text) => popup(frame, text),
+        Mode::Notice(text) => popup(frame, text),
         Mode::Browse | Mode::Filter => {}
     }
 }
@@ -59,28 +64,28 @@ fn verdict(state: &State, area: Rect) -> Text<'static> {
     let overview = &state.overview;
     let verdict = &overview.verdict;
     let width = usize::from(area.width);
-    let (text, level) = match &state.silent {
-        // What stood there is no longer known to hold.
+    let (text, level) = match &state.poll_error {
+        // The last summary may no longer be true.
         Some(why) => (format!("{}: showing stale data: {why}", overview.node), Level::Bad),
         None => (verdict.text.clone(), verdict.level),
     };
     let style = color(state, level).bold();
     let text = format!("{} {text}", mark(level));
-    let mut lines: Vec<Line<'_>> = wrapped(&printable(text.trim_start(), LONGEST), width)
+    let mut lines: Vec<Line<'_>> = wrapped(&printable(text.trim_start(), MAX_CHARS), width)
         .into_iter()
         .map(|line| Line::styled(line, style))
         .collect();
-    let own = printable(&format!("   {}, {}", overview.node, overview.version), LONGEST);
+    let identity = printable(&format!("   {}, {}", overview.node, overview.version), MAX_CHARS);
     if let Some(last) = lines.last_mut()
-        && last.width() + own.chars().count() <= width
+        && last.width() + identity.chars().count() <= width
     {
-        last.push_span(Span::raw(own).not_bold().dim());
+        last.push_span(Span::raw(identity).not_bold().dim());
     }
-    let most = MOST_PROBLEMS.min(usize::from(area.height / 5));
-    if verdict.problems.len() > 1 && state.silent.is_none() {
-        lines.extend(verdict.problems.iter().take(most).map(|problem| {
+    let max_problems = MAX_PROBLEMS.min(usize::from(area.height / 5));
+    if verdict.problems.len() > 1 && state.poll_error.is_none() {
+        lines.extend(verdict.problems.iter().take(max_problems).map(|problem| {
             let since = problem.since_s.map(|since| format!("  for {}", seconds(since)).dim());
-            let text = format!("{:<3}{}", mark(problem.level), printable(&problem.text, LONGEST));
+            let text = format!("{:<3}{}", mark(problem.level), printable(&problem.text, MAX_CHARS));
             Line::from_iter(
                 [Some(Span::styled(text, color(state, problem.level))), since]
                     .into_iter()
@@ -88,12 +93,12 @@ fn verdict(state: &State, area: Rect) -> Text<'static> {
             )
         }));
     }
-    // The list needs room as well.
+    // Leave room for the table.
     lines.truncate(usize::from(area.height / 3).max(1));
     Text::from(lines)
 }
 
-/// `text` in lines of `width`, broken between words.
+/// Wraps `text` to `width` at word boundaries.
 fn wrapped(text: &str, width: usize) -> Vec<String> {
     let mut lines = vec![String::new()];
     for word in text.split(' ') {
@@ -111,8 +116,8 @@ fn wrapped(text: &str, width: usize) -> Vec<String> {
     lines
 }
 
-/// The lists by their digits, with how many rows each has. On a narrow screen only the one that is shown
-/// has that, or even its name.
+/// Draws the tab bar with each view's number, name and row count. A narrow screen drops the counts
+/// of inactive tabs first, then their names.
 fn views(state: &State, width: u16) -> Line<'static> {
     let overview = &state.overview;
     let count = |view| match view {
@@ -141,7 +146,7 @@ fn views(state: &State, width: u16) -> Line<'static> {
 
 fn latest_events(state: &State, height: u16) -> Text<'static> {
     let line = |event: &crate::admin::api_types::Event| {
-        let text = format!("{}  {}", when(event), printable(&event.text, LONGEST));
+        let text = format!("{}  {}", when(event), printable(&event.text, MAX_CHARS));
         Line::styled(text, color(state, event_level(&event.kind)))
     };
     let rows = usize::from(height.saturating_sub(1));
@@ -152,17 +157,17 @@ fn latest_events(state: &State, height: u16) -> Text<'static> {
 
 fn footer(state: &State, width: u16) -> Line<'static> {
     if state.mode == Mode::Filter {
-        return Line::from(format!("filter: {}▏", printable(&state.filter, LONGEST)));
+        return Line::from(format!("filter: {}▏", printable(&state.filter, MAX_CHARS)));
     }
     if !state.message.is_empty() {
-        return Line::from(printable(&state.message, LONGEST)).bold();
+        return Line::from(printable(&state.message, MAX_CHARS)).bold();
     }
     let mut line = Line::default();
     if state.paused {
         line.push_span("PAUSED (Space resumes)  ".bold());
     }
     if !state.filter.is_empty() {
-        line.push_span(format!("filter: {}  ", printable(&state.filter, LONGEST)).bold());
+        line.push_span(format!("filter: {}  ", printable(&state.filter, MAX_CHARS)).bold());
     }
     for (key, what) in hints(state.view) {
         if line.width() + key.len() + what.len() + 1 > usize::from(width) {
@@ -175,7 +180,7 @@ fn footer(state: &State, width: u16) -> Line<'static> {
     line
 }
 
-/// Each column of the selected row on a line of its own, whole.
+/// Formats the selected row with one untruncated column per line.
 fn details(state: &State) -> String {
     let Some(row) = state.row() else { return String::new() };
     let cells = state.table.head.iter().zip(&row.cells);
@@ -184,7 +189,8 @@ fn details(state: &State) -> String {
 
 fn popup(frame: &mut Frame<'_>, text: &str) {
     let area = frame.area();
-    let lines: Vec<String> = text.trim_end().lines().map(|line| printable(line, LONGEST)).collect();
+    let lines: Vec<String> =
+        text.trim_end().lines().map(|line| printable(line, MAX_CHARS)).collect();
     let widest = lines.iter().map(|line| Span::raw(line).width()).max().unwrap_or(0) as u16;
     let width = widest.saturating_add(4).min(area.width).min(90);
     let inside = width.saturating_sub(4).max(1);

@@ -1,56 +1,55 @@
-//! What the screen shows: the last overview and the events, through the view, filter and order that
-//! the keys have chosen.
+//! The UI state: the latest overview and events, and the selected view, filter and sort order.
 
 use crate::admin::api_types::Event;
 use crate::admin::client::ClientError;
 use crate::admin::overview::Overview;
 
+use super::actions::{Action, Prompt};
 use super::lists::table;
-use super::actions::{Order, Question};
 use super::rows::{Row, Sort, Table};
 use super::view::View;
 
-/// Events that are kept: those of a bad night.
-const MOST_EVENTS: usize = 1000;
+/// Maximum number of events kept.
+const MAX_EVENTS: usize = 1000;
 
-/// What the keyboard writes to.
+/// Determines how key presses are interpreted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Mode {
     /// Keys are commands.
     Browse,
-    /// Keys are the filter.
+    /// Keys edit the filter.
     Filter,
-    /// A question waits for its answer.
-    Ask(Question),
-    /// The keys are explained.
+    /// A prompt is open.
+    Confirm(Prompt),
+    /// The help popup is open.
     Help,
-    /// All columns of the selected row.
+    /// The popup with the selected row's details is open.
     Details,
-    /// What the node said, until the next key.
-    Said(String),
+    /// A message from the node is shown until the next key press.
+    Notice(String),
 }
 
 pub(super) struct State {
     pub(super) overview: Overview,
-    /// The latest first.
+    /// Newest first.
     pub(super) events: Vec<Event>,
-    /// Why the node does not answer, while it does not.
-    pub(super) silent: Option<String>,
+    /// The error from the last poll, while the node is unreachable.
+    pub(super) poll_error: Option<String>,
     pub(super) view: View,
-    /// The rows of the view, as far as they match the filter.
+    /// The rows of the view that match the filter.
     pub(super) table: Table,
     pub(super) selected: usize,
     pub(super) filter: String,
     pub(super) mode: Mode,
-    /// What the last command came to.
+    /// The result of the last action.
     pub(super) message: String,
     pub(super) paused: bool,
-    /// Whether `NO_COLOR` is not set (no-color.org).
+    /// False if `NO_COLOR` is set (no-color.org).
     pub(super) colored: bool,
-    /// Rows that are seen at once, and the first of them.
+    /// The number of visible rows. `first` is the index of the top one.
     pub(super) page: usize,
     pub(super) first: usize,
-    /// How each view is sorted.
+    /// The sort order of each view.
     sorts: [Option<Sort>; View::ALL.len()],
 }
 
@@ -59,7 +58,7 @@ impl State {
         let mut state = State {
             overview,
             events: Vec::new(),
-            silent: None,
+            poll_error: None,
             view: View::Rules,
             table: Table::default(),
             selected: 0,
@@ -72,12 +71,12 @@ impl State {
             first: 0,
             sorts: [None; View::ALL.len()],
         };
-        state.arrange();
+        state.rebuild_table();
         state
     }
 
-    /// Makes the rows anew. The selection stays with its row, wherever that has gone.
-    pub(super) fn arrange(&mut self) {
+    /// Rebuilds the table. The selection follows its row.
+    pub(super) fn rebuild_table(&mut self) {
         let selected = self.row().map(name);
         let mut table = table(&self.overview, &self.events, self.view, self.sort());
         let words: Vec<String> = self.filter.split_whitespace().map(str::to_lowercase).collect();
@@ -88,7 +87,7 @@ impl State {
                 words.iter().all(|word| text.contains(word))
             });
         }
-        // At the top it stays there: that is where what goes wrong appears.
+        // A selection in the first row stays there, because new problems appear at the top.
         if self.selected > 0
             && let Some(at) = table.rows.iter().position(|row| Some(name(row)) == selected)
         {
@@ -107,16 +106,16 @@ impl State {
         self.selected = row.min(self.table.rows.len().saturating_sub(1));
     }
 
-    /// Moves what is seen of the list, which has room for `page` rows, to the selected row.
+    /// Scrolls so that the selected row is among the `page` visible rows.
     pub(super) fn scroll(&mut self, page: usize) {
         self.page = page.max(1);
-        let least = (self.selected + 1).saturating_sub(self.page);
-        self.first = self.first.clamp(least, self.selected);
+        let min_first = (self.selected + 1).saturating_sub(self.page);
+        self.first = self.first.clamp(min_first, self.selected);
     }
 
     pub(super) fn show(&mut self, view: View) {
         (self.view, self.selected) = (view, 0);
-        self.arrange();
+        self.rebuild_table();
     }
 
     pub(super) fn sort(&self) -> Option<Sort> {
@@ -126,61 +125,61 @@ impl State {
     pub(super) fn sort_by(&mut self, sort: Option<Sort>) {
         self.sorts[self.view as usize] = sort;
         self.selected = 0;
-        self.arrange();
+        self.rebuild_table();
     }
 
-    pub(super) fn take(&mut self, overview: Result<Box<Overview>, String>) {
+    pub(super) fn update(&mut self, overview: Result<Box<Overview>, String>) {
         match overview {
             Ok(overview) => {
-                self.silent = None;
+                self.poll_error = None;
                 if !self.paused {
                     self.overview = *overview;
-                    self.arrange();
+                    self.rebuild_table();
                 }
             }
-            Err(why) => self.silent = Some(why),
+            Err(why) => self.poll_error = Some(why),
         }
     }
 
-    /// Takes in what happened, in order of time.
-    pub(super) fn take_events(&mut self, events: Vec<Event>) {
+    /// Adds events, which must be in chronological order.
+    pub(super) fn add_events(&mut self, events: Vec<Event>) {
         for event in events {
             self.events.retain(|known| known.id != event.id);
             self.events.insert(0, event);
         }
-        self.events.truncate(MOST_EVENTS);
+        self.events.truncate(MAX_EVENTS);
         if self.view == View::Events && !self.paused {
-            self.arrange();
+            self.rebuild_table();
         }
     }
 
-    /// Takes in what became of an order.
-    pub(super) fn done(&mut self, done: Result<String, ClientError>, order: Order) {
-        // It said that the node was at it.
+    /// Shows the result of an action.
+    pub(super) fn done(&mut self, done: Result<String, ClientError>, action: Action) {
+        // Clear the progress indicator.
         self.message.clear();
-        let said = match done {
+        let text = match done {
             Ok(done) if !done.trim_end().contains('\n') => {
                 self.message = done.trim_end().to_owned();
                 return;
             }
             Ok(done) => done,
             Err(ClientError::LastUsable(_, last_of)) => {
-                if let Some(question) = Question::all_the_same(order, &last_of) {
-                    self.mode = Mode::Ask(question);
+                if let Some(prompt) = Prompt::confirm_last_backend(action, &last_of) {
+                    self.mode = Mode::Confirm(prompt);
                 }
                 return;
             }
             Err(error) => error.to_string(),
         };
-        // It does not take the place of what is being typed.
+        // Do not interrupt an open prompt or filter.
         match self.mode {
-            Mode::Browse => self.mode = Mode::Said(said),
-            _ => self.message = said,
+            Mode::Browse => self.mode = Mode::Notice(text),
+            _ => self.message = text,
         }
     }
 }
 
-/// What a row is known by when the next overview comes.
+/// The key that identifies a row across refreshes.
 fn name(row: &Row) -> [String; 2] {
     let cell = |at: usize| row.cells.get(at).map(|cell| cell.text.clone()).unwrap_or_default();
     [cell(0), cell(1)]

@@ -1,4 +1,4 @@
-//! The terminal as `top` takes and leaves it, whichever way it ends: by a key, a signal or a fault.
+//! Terminal setup and restoration around signals and job control.
 
 use std::io::{self, stdout};
 use std::thread::sleep;
@@ -13,32 +13,32 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::super::console::block_on;
 
-/// Within this time a signal to oneself has had its effect.
-const TAKEN: Duration = Duration::from_millis(50);
+/// Time allowed for a signal sent to this process to take effect.
+const SIGNAL_DELAY: Duration = Duration::from_millis(50);
 
-/// What a signal asks for.
+/// A signal that the UI loop must handle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Signal {
     End,
-    /// The process was stopped, and the shell has had the terminal since.
-    GoneOn,
+    /// The process was resumed after a stop, and the shell may have changed the terminal.
+    Resumed,
 }
 
-/// Has `tell` called for each signal until it says that nobody listens any more.
-pub(super) fn watch_signals(tell: impl Fn(Signal) -> bool) -> io::Result<()> {
+/// Calls `send` for each signal until it returns false.
+pub(super) fn watch_signals(send: impl Fn(Signal) -> bool) -> io::Result<()> {
     let watched = block_on(async {
         let mut terminate = signal(SignalKind::terminate())?;
         let mut interrupt = signal(SignalKind::interrupt())?;
         let mut hang_up = signal(SignalKind::hangup())?;
-        let mut go_on = signal(SignalKind::from_raw(libc::SIGCONT))?;
+        let mut resume = signal(SignalKind::from_raw(libc::SIGCONT))?;
         loop {
             let signal = tokio::select! {
                 _ = terminate.recv() => Signal::End,
                 _ = interrupt.recv() => Signal::End,
                 _ = hang_up.recv() => Signal::End,
-                _ = go_on.recv() => Signal::GoneOn,
+                _ = resume.recv() => Signal::Resumed,
             };
-            if !tell(signal) {
+            if !send(signal) {
                 return io::Result::Ok(());
             }
         }
@@ -46,29 +46,29 @@ pub(super) fn watch_signals(tell: impl Fn(Signal) -> bool) -> io::Result<()> {
     watched.unwrap_or(Ok(()))
 }
 
-/// Gives the terminal back and stops; returns when the shell has gone on with the process. Where no shell
-/// could, the kernel does not stop it.
+/// Restores the terminal and stops the process until the shell resumes it. Without job control, the
+/// kernel ignores the stop.
 pub(super) fn suspend(terminal: &mut DefaultTerminal) -> io::Result<()> {
     terminal.show_cursor()?;
     ratatui::try_restore()?;
-    // Who started it, a script perhaps, stops as well, or the shell would not notice.
+    // Stop the whole group. The shell would not notice if a parent script kept running.
     kill_current_process_group(rustix::process::Signal::TSTP)?;
-    // Another thread may take it, a moment before this one stands still.
-    sleep(TAKEN);
-    take_again(terminal)
+    // Another thread may receive the signal, so this one does not stop immediately.
+    sleep(SIGNAL_DELAY);
+    reinitialize(terminal)
 }
 
-/// Takes the terminal as another program has left it.
-pub(super) fn take_again(terminal: &mut DefaultTerminal) -> io::Result<()> {
-    // Only so are the settings that the shell gave it taken for the ones to restore.
+/// Reinitializes the terminal after another program has used it.
+pub(super) fn reinitialize(terminal: &mut DefaultTerminal) -> io::Result<()> {
+    // Toggle raw mode, so that crossterm saves the shell's current settings for restoring.
     disable_raw_mode()?;
     enable_raw_mode()?;
     execute!(stdout(), EnterAlternateScreen)?;
     redraw(terminal)
 }
 
-/// Clears the screen, so that the next drawing writes all of it. `Terminal::clear` would ask the terminal
-/// where its cursor is, and the answer would go to whoever reads the keys.
+/// Clears the screen to force a full repaint. `Terminal::clear` would query the cursor position,
+/// and the key reader thread would consume the reply.
 pub(super) fn redraw(terminal: &mut DefaultTerminal) -> io::Result<()> {
     let size = terminal.size()?;
     terminal.resize(Rect::new(0, 0, size.width, size.height))

@@ -1,6 +1,6 @@
-//! The lists that the screen can show.
+//! The views that `top` can show.
 
-/// A list of the overview, or the events.
+/// A section of the overview, or the events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum View {
     Rules,
@@ -14,7 +14,7 @@ pub(super) enum View {
 }
 
 impl View {
-    /// In the order of their digits.
+    /// All views, in the order of their number keys.
     pub(super) const ALL: [View; 8] = [
         View::Rules,
         View::Backends,
@@ -39,8 +39,8 @@ impl View {
         }
     }
 
-    /// The one that stands `steps` further on, in a circle.
-    pub(super) fn beside(self, steps: isize) -> View {
+    /// The view `steps` positions away, wrapping around.
+    pub(super) fn offset(self, steps: isize) -> View {
         let at = self as isize + steps;
         View::ALL[at.rem_euclid(View::ALL.len() as isize) as usize]
     }

@@ -1,5 +1,5 @@
-//! Who judges the requests of a rule: kept where nothing about it has changed, with the credentials
-//! that it knows and the connections to its authority.
+//! Builds the authenticators of a rule. An unchanged one is reused, with its credential cache and
+//! its connections to the auth service.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use crate::upstream::{Pool, PoolPlan};
 
 use super::{RuleDeps, start};
 
-/// One for each plan, however many routes have it.
+/// One authenticator per distinct plan, shared by all routes that use it.
 pub(super) struct Authenticators<'a> {
     old: Vec<&'a Arc<Authenticator>>,
     new: Vec<Arc<Authenticator>>,
@@ -17,7 +17,7 @@ pub(super) struct Authenticators<'a> {
 }
 
 impl<'a> Authenticators<'a> {
-    /// None yet; `old` is what the rule had before.
+    /// `old` is the previous version of the rule.
     pub(super) fn new(old: Option<&'a HttpRule>, deps: &'a RuleDeps) -> Self {
         let mut all: Vec<&Arc<Authenticator>> = Vec::new();
         for auth in old.into_iter().flat_map(|rule| rule.routes()).flat_map(|r| &r.parts.auth) {
@@ -28,7 +28,7 @@ impl<'a> Authenticators<'a> {
         Authenticators { old: all, new: Vec::new(), deps }
     }
 
-    /// The one that `plan` asks for.
+    /// Returns the authenticator for `plan`, reusing one if possible.
     pub(super) fn of(&mut self, plan: Option<&Arc<AuthPlan>>) -> Option<Arc<Authenticator>> {
         let plan = plan?;
         let known = self.new.iter().find(|auth| auth.plan() == plan);
@@ -44,7 +44,7 @@ impl<'a> Authenticators<'a> {
         Some(auth)
     }
 
-    /// Several may ask one authority.
+    /// Authenticators that use the same auth service share its pool.
     fn pool(&self, plan: &PoolPlan) -> Arc<Pool> {
         let all = self.new.iter().chain(self.old.iter().copied());
         let known = all.filter_map(|auth| auth.pool()).find(|pool| pool.plan() == plan);

@@ -1,5 +1,4 @@
-//! The routes of a rule: their pools, limits and counts, carried over where nothing about them has
-//! changed.
+//! Builds the routes of a rule, and reuses unchanged pools, limits and counters.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,12 +13,13 @@ use crate::upstream::{Pool, PoolPlan};
 use super::auth::Authenticators;
 use super::{RuleDeps, clock_origin, ipv6_prefix, start};
 
-/// Whether `plan` can be carried out. To be asked before any pool begins its checks.
+/// Validates `plan`. Call this before any pool starts its health checks.
 pub(super) fn check(plan: &HttpPlan) -> Result<(), HttpFault> {
     HttpRule::new(plan, None, vec![RouteParts::default(); plan.routes.len()]).map(|_| ())
 }
 
-/// The routes of `plan`, a rule whose own backends are in `pool`. After [`check`] it does not fail.
+/// Builds the routes of `plan`. `pool` contains the rule's own backends. Cannot fail after
+/// [`check`] has passed.
 pub(super) fn build(
     plan: &RulePlan,
     http: &HttpPlan,
@@ -64,7 +64,7 @@ pub(super) fn build(
     Ok(rule)
 }
 
-/// What the rule had before.
+/// The reusable parts of the previous version of a rule.
 struct Before<'a> {
     pools: HashMap<&'a str, &'a Arc<Pool>>,
     limits: HashMap<u64, &'a Arc<RequestLimit>>,
@@ -109,7 +109,8 @@ impl<'a> Before<'a> {
         super::caps(plan.caps, plan.queue, prefix, old, deps)
     }
 
-    /// Its own are kept where neither rates nor clients have changed, with what is owed.
+    /// Reuses the route's pacers, with their debt, if the rates and the client grouping are
+    /// unchanged.
     fn client_pacers(
         &self,
         next: &RoutePlan,

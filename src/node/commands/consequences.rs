@@ -1,5 +1,5 @@
-//! What comes of a command that whoever gives it may not think of: clients without a backend, and an
-//! override that a restart forgets.
+//! Warnings about a command's side effects: a pool left without backends, or an override that a
+//! restart would lose.
 
 use super::Node;
 use super::scope::{NamedPool, list};
@@ -10,9 +10,9 @@ use crate::node::shared_clients::SharedClients;
 use crate::upstream::{BackendStatus, Pool};
 
 impl Node {
-    /// The end of the answer where a restart of this node forgets its overrides: neither its disk nor a
-    /// peer keeps them.
-    pub(super) fn forgets_overrides(&self) -> Option<String> {
+    /// Returns a warning to append to the response if neither the disk nor a peer would preserve
+    /// overrides across a restart.
+    pub(super) fn persistence_warning(&self) -> Option<String> {
         let state_dir = || self.boot_plan.cluster.as_ref()?.state_dir.as_ref();
         let alone = match &self.cluster {
             Some(cluster) => {
@@ -20,14 +20,15 @@ impl Node {
             }
             None => true,
         };
-        let fault = self.cluster.as_ref().and_then(Cluster::state_fault);
-        forgotten(alone, state_dir().is_some(), fault.as_deref())
+        let error = self.cluster.as_ref().and_then(Cluster::state_fault);
+        loss_warning(alone, state_dir().is_some(), error.as_deref())
     }
 
-    /// What comes of taking `backend` out of `pools`, for the end of the answer.
+    /// Returns a warning to append to the response if taking `backend` out of `pools` leaves
+    /// clients without a backend.
     ///
     /// # Errors
-    /// It is the last usable one of a pool, and `keep_last` is set.
+    /// It would, and `keep_last` is set.
     pub(super) fn check_last(
         &self,
         pools: &[NamedPool<'_>],
@@ -40,17 +41,19 @@ impl Node {
             false if keep_last => Err(CommandError::LastUsable(last_of)),
             false => {
                 let pools = list(last_of.into_iter());
-                Ok(format!("; no other backend is available, so clients of {pools} will be rejected"))
+                Ok(format!(
+                    "; no other backend is available, so clients of {pools} will be rejected"
+                ))
             }
         }
     }
 
-    /// Whose last usable backend is `backend`, when it goes from `pools`.
+    /// The rules and routes that would have no usable backend if `backend` left `pools`.
     fn last_usable_of(&self, pools: &[NamedPool<'_>], backend: &Endpoint) -> Vec<String> {
         let snapshot = self.snapshot.current();
-        let meant = |pool: &Pool| pools.iter().any(|p| p.plan.rule == pool.plan().rule);
+        let scope = |pool: &Pool| pools.iter().any(|p| p.plan.rule == pool.plan().rule);
         let stays = |pool: &Pool, known: &BackendStatus| {
-            !meant(pool) || known.name != *backend && !is_at(known, backend)
+            !scope(pool) || known.name != *backend && !is_at(known, backend)
         };
         let all = snapshot.rules.iter().flat_map(|rule| SharedClients::of(rule));
         let last = all.filter(|all| all.are_served(|_, _| true) && !all.are_served(stays));
@@ -62,14 +65,13 @@ fn is_at(known: &BackendStatus, address: &Endpoint) -> bool {
     known.address.is_some_and(|at| Endpoint::from(at.0) == *address)
 }
 
-/// What is said where neither a peer nor the disk keeps an override. `fault`: why the state was not
-/// written last.
-fn forgotten(alone: bool, state_dir: bool, fault: Option<&str>) -> Option<String> {
-    let why = match (state_dir, fault) {
+/// Builds the warning about lost overrides. `error` is why the last state write failed.
+fn loss_warning(alone: bool, state_dir: bool, error: Option<&str>) -> Option<String> {
+    let why = match (state_dir, error) {
         _ if !alone => return None,
         (true, None) => return None,
-        (true, Some(fault)) => {
-            format!("it has no peers and cannot write to its `cluster.state_dir`: {fault}")
+        (true, Some(error)) => {
+            format!("it has no peers and cannot write to its `cluster.state_dir`: {error}")
         }
         (false, _) => "it has neither peers nor a `cluster.state_dir`".to_owned(),
     };
@@ -81,13 +83,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_restart_forgets_is_said_with_its_true_cause() {
-        assert_eq!(forgotten(false, false, None), None);
-        assert_eq!(forgotten(false, true, Some("no space")), None);
-        assert_eq!(forgotten(true, true, None), None);
-        let full = forgotten(true, true, Some("no space")).unwrap();
+    fn persistence_warning_names_the_cause() {
+        assert_eq!(loss_warning(false, false, None), None);
+        assert_eq!(loss_warning(false, true, Some("no space")), None);
+        assert_eq!(loss_warning(true, true, None), None);
+        let full = loss_warning(true, true, Some("no space")).unwrap();
         assert!(full.ends_with("cannot write to its `cluster.state_dir`: no space"), "{full}");
-        let none = forgotten(true, false, None).unwrap();
+        let none = loss_warning(true, false, None).unwrap();
         assert!(none.ends_with("neither peers nor a `cluster.state_dir`"), "{none}");
     }
 }

@@ -1,13 +1,13 @@
-//! Which pools a command means: those of a rule's own backends, and of its routes.
+//! Resolves `--rule` and `--route` to the pools that a command applies to.
 //!
-//! | `--rule` | `--route` | means |
+//! | `--rule` | `--route` | Selects |
 //! | --- | --- | --- |
 //! | – | – | every pool |
 //! | `web` | – | the rule and its routes |
 //! | `web` | `api` | that route, all its groups |
 //! | `web` | `api#2` | the second group of that route |
 //! | `web` | empty | the rule's own backends |
-//! | `web/api` | – | as `--rule web --route api`: so `status` and `backends` list it |
+//! | `web/api` | – | the same as `--rule web --route api`, in the form that `status` prints |
 
 use crate::admin::commands::{BackendSelector, CommandError};
 use crate::base::{Endpoint, RuleName};
@@ -18,23 +18,23 @@ use crate::proxy::RulePlan;
 use crate::proxy::http_plan::RoutePlan;
 use crate::upstream::{BackendPlan, PoolPlan};
 
-/// Most names in one message.
-const MOST_LISTED: usize = 20;
+/// Maximum number of names listed in a message.
+const MAX_LISTED: usize = 20;
 
-/// A pool of the file, and where it belongs.
+/// A configured pool with its rule and route.
 #[derive(Clone, Copy)]
 pub(super) struct NamedPool<'a> {
     pub(super) rule: &'a RulePlan,
-    /// `None`: the rule's own backends.
+    /// `None` for the rule's own backends.
     route: Option<&'a RoutePlan>,
-    /// Which group of the route, from 1.
+    /// The one-based index of the group within the route.
     group: usize,
     pub(super) plan: &'a PoolPlan,
 }
 
-/// The rule and the route that a command names.
+/// The rule and route that a command selects.
 #[derive(Clone, Copy)]
-pub(super) struct Meant<'a> {
+pub(super) struct Scope<'a> {
     file: &'a Plan,
     rule: Option<&'a str>,
     route: Option<&'a str>,
@@ -45,12 +45,12 @@ impl<'a> NamedPool<'a> {
         overlay::configured(self.plan, backend)
     }
 
-    /// What overrides know the backend by.
+    /// The key that identifies the backend in overrides.
     pub(super) fn target(&self, backend: &Endpoint) -> BackendRef {
         BackendRef { rule: self.plan.rule.clone(), backend: backend.clone() }
     }
 
-    /// The options that mean this pool.
+    /// The command-line options that select this pool.
     pub(super) fn options(&self) -> String {
         match self.route_option() {
             Some(route) => format!("--rule {} --route {route}", self.rule.name),
@@ -58,7 +58,7 @@ impl<'a> NamedPool<'a> {
         }
     }
 
-    /// As `--route` takes it, with the group where there are several.
+    /// The value for `--route`, with the group number if the route has several groups.
     fn route_option(&self) -> Option<String> {
         let route = self.route?;
         Some(match route.action.groups().len() {
@@ -72,18 +72,18 @@ impl<'a> NamedPool<'a> {
     }
 }
 
-impl<'a> Meant<'a> {
+impl<'a> Scope<'a> {
     pub(super) fn by(selector: &'a BackendSelector, file: &'a Plan) -> Self {
         let (rule, route) = (selector.rule.as_deref(), selector.route.as_deref());
         let known = |name: &str| file.rules.iter().any(|rule| *rule.name.0 == *name);
         let full = rule.filter(|rule| route.is_none() && !known(rule));
         match full.and_then(|full| full.rsplit_once('/')) {
-            Some((rule, route)) => Meant { file, rule: Some(rule), route: Some(route) },
-            None => Meant { file, rule, route },
+            Some((rule, route)) => Scope { file, rule: Some(rule), route: Some(route) },
+            None => Scope { file, rule, route },
         }
     }
 
-    /// The pools of the file that are meant.
+    /// The configured pools in this scope.
     ///
     /// # Errors
     /// There is no such rule or route.
@@ -95,20 +95,20 @@ impl<'a> Meant<'a> {
             let problem = format!("unknown rule `{name}`; available: {known}");
             return Err(CommandError::NotFound(problem));
         }
-        let is_meant = |pool: &&NamedPool<'_>| self.has_route(pool.route_name(), pool.group);
-        let meant: Vec<_> = of_rules.iter().filter(is_meant).copied().collect();
+        let in_scope = |pool: &&NamedPool<'_>| self.has_route(pool.route_name(), pool.group);
+        let scope: Vec<_> = of_rules.iter().filter(in_scope).copied().collect();
         match self.route {
-            Some(name) if meant.is_empty() => Err(self.unknown_route(name, &of_rules)),
-            _ => Ok(meant),
+            Some(name) if scope.is_empty() => Err(self.unknown_route(name, &of_rules)),
+            _ => Ok(scope),
         }
     }
 
-    /// The one pool that a new backend is for: without a route the rule's own.
+    /// The single pool to add a backend to. Without a route, it is the rule's own pool.
     ///
     /// # Errors
-    /// There is none, or there are several.
-    pub(super) fn pool_for_one_more(&self) -> Result<NamedPool<'a>, CommandError> {
-        let pools = Meant { route: self.route.or(Some("")), ..*self }.pools()?;
+    /// The scope matches no pool, or more than one.
+    pub(super) fn pool_to_add_to(&self) -> Result<NamedPool<'a>, CommandError> {
+        let pools = Scope { route: self.route.or(Some("")), ..*self }.pools()?;
         let mut rules: Vec<_> = pools.iter().map(|pool| pool.rule.name.to_string()).collect();
         rules.dedup();
         if rules.len() > 1 {
@@ -133,7 +133,7 @@ impl<'a> Meant<'a> {
         }
     }
 
-    /// Whether the pool that overrides know by `name` is meant, which the file may no longer have.
+    /// Whether the pool called `name` is in this scope, even if it is no longer configured.
     pub(super) fn includes(&self, name: &RuleName) -> bool {
         if let Some(pool) = all(self.file).find(|pool| pool.plan.rule == *name) {
             return self.has_rule(&pool.rule.name.0)
@@ -145,13 +145,13 @@ impl<'a> Meant<'a> {
     }
 
     fn has_rule(&self, name: &str) -> bool {
-        self.rule.is_none_or(|meant| meant == name)
+        self.rule.is_none_or(|scope| scope == name)
     }
 
     fn has_route(&self, name: &str, group: usize) -> bool {
-        self.route.is_none_or(|meant| match meant.split_once('#') {
-            Some((meant, number)) => meant == name && number.parse() == Ok(group),
-            None => meant == name,
+        self.route.is_none_or(|scope| match scope.split_once('#') {
+            Some((scope, number)) => scope == name && number.parse() == Ok(group),
+            None => scope == name,
         })
     }
 
@@ -187,20 +187,20 @@ fn all(file: &Plan) -> impl Iterator<Item = NamedPool<'_>> {
     })
 }
 
-/// Whether what no route takes is answered with 404.
+/// Whether the rule has no backends of its own, so that unrouted requests get a 404.
 fn serves_by_routes_alone(rule: &RulePlan) -> bool {
     rule.http.is_some() && rule.pool.backends.is_empty()
 }
 
-/// The routes among `pools`, as `--route` takes them.
+/// Lists the routes among `pools` as values for `--route`.
 fn routes<'a>(pools: impl Iterator<Item = NamedPool<'a>>) -> String {
     list(pools.filter_map(|pool| Some(format!("{} ({})", pool.route_option()?, pool.rule.name))))
 }
 
-/// `names` in a line; the first of them when they are many.
+/// Joins `names` with commas, and truncates a long list.
 pub(super) fn list(names: impl Iterator<Item = String>) -> String {
     let names: Vec<_> = names.collect();
-    let (shown, more) = names.split_at(names.len().min(MOST_LISTED));
+    let (shown, more) = names.split_at(names.len().min(MAX_LISTED));
     let shown = shown.join(", ");
     if more.is_empty() { shown } else { format!("{shown} and {} more", more.len()) }
 }
@@ -237,7 +237,7 @@ rules:
     }
 
     #[test]
-    fn a_command_means_the_rule_and_its_routes_or_what_it_names_of_them() {
+    fn rule_and_route_select_the_expected_pools() {
         let file = config::parse(FILE, "lb.yaml", Path::new("")).unwrap().plan;
         let all = ["web", "web/a", "web/b", "web/b#2", "site", "site/a", "web/x"];
         for (rule, route, expected) in [
@@ -254,21 +254,21 @@ rules:
             (Some("web/x"), None, &["web/x"][..]),
         ] {
             let selector = selector(rule, route);
-            let meant = Meant::by(&selector, &file);
-            let pools = meant.pools().unwrap();
+            let scope = Scope::by(&selector, &file);
+            let pools = scope.pools().unwrap();
             let names: Vec<_> = pools.iter().map(|pool| &*pool.plan.rule.0).collect();
             assert_eq!(names, expected, "{rule:?} {route:?}");
-            let included = all.iter().filter(|name| meant.includes(&RuleName::from(**name)));
+            let included = all.iter().filter(|name| scope.includes(&RuleName::from(**name)));
             assert_eq!(included.copied().collect::<Vec<_>>(), expected, "{rule:?} {route:?}");
         }
-        // The file has it no longer.
+        // A route that is no longer configured.
         let (gone, other) = (selector(Some("web"), Some("old")), selector(Some("web"), Some("a")));
-        assert!(Meant::by(&gone, &file).includes(&"web/old#2".into()));
-        assert!(!Meant::by(&other, &file).includes(&"web/old".into()));
+        assert!(Scope::by(&gone, &file).includes(&"web/old#2".into()));
+        assert!(!Scope::by(&other, &file).includes(&"web/old".into()));
     }
 
     #[test]
-    fn what_cannot_be_meant_is_refused_with_what_there_is() {
+    fn unknown_rule_or_route_error_lists_the_alternatives() {
         let file = config::parse(FILE, "lb.yaml", Path::new("")).unwrap().plan;
         for (rule, route, expected) in [
             (Some("wbe"), None, "unknown rule `wbe`; available: web, site, web/x"),
@@ -279,17 +279,17 @@ rules:
             (Some("web/x"), Some("a"), "unknown route `a`; no route has backends"),
         ] {
             let selector = selector(rule, route);
-            let refused = Meant::by(&selector, &file).pools().err().unwrap();
+            let refused = Scope::by(&selector, &file).pools().err().unwrap();
             assert!(refused.text().starts_with(expected), "{refused:?}");
         }
     }
 
     #[test]
-    fn a_new_backend_is_for_one_pool() {
+    fn adding_a_backend_requires_exactly_one_pool() {
         let file = config::parse(FILE, "lb.yaml", Path::new("")).unwrap().plan;
         let place = |rule, route| {
             let selector = selector(rule, route);
-            let pool = Meant::by(&selector, &file).pool_for_one_more();
+            let pool = Scope::by(&selector, &file).pool_to_add_to();
             pool.map(|pool| pool.options()).map_err(|refused| refused.text().into_owned())
         };
         assert_eq!(place(Some("web"), None).unwrap(), "--rule web");

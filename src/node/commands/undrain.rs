@@ -1,10 +1,11 @@
-//! Which drains end when a backend is undrained, by whichever name it was drained and is undrained.
+//! Determines which drains to lift. A backend can be drained and undrained by hostname or by
+//! address.
 //!
-//! | drained | undrained | then |
+//! | Drained by | Undrained by | Result |
 //! | --- | --- | --- |
-//! | a name or an address | the same | it takes connections again |
-//! | an address | a name that has it, in whichever rule | that address does, with all others |
-//! | a name | one of its addresses | that one does; the others stay drained, each by itself |
+//! | a hostname or an address | the same value | The drain is lifted. |
+//! | an address | a hostname that resolves to it, in any rule | The drain is lifted. |
+//! | a hostname | one of its addresses | The other addresses get drains of their own. |
 
 use std::collections::BTreeSet;
 
@@ -14,17 +15,17 @@ use crate::config::Plan;
 use crate::node::overlay::{self, OverrideEntry};
 use crate::node::resolved_names::ResolvedNames;
 
-/// What undraining a backend comes to.
+/// The result of undraining a backend.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Undrained {
     pub(super) overrides: Vec<(OverrideKey, OverrideValue)>,
-    /// The rules and routes that send to it again.
-    pub(super) places: BTreeSet<String>,
-    /// Other addresses of its name, which stay drained.
+    /// The rules and routes that use the backend again.
+    pub(super) pools: BTreeSet<String>,
+    /// The other addresses of its hostname, which stay drained.
     pub(super) rest: BTreeSet<String>,
 }
 
-/// Undrains `backend` where one of `entries` drained it.
+/// Lifts the drains in `entries` that cover `backend`.
 pub(super) fn undrained(
     backend: &Endpoint,
     entries: Vec<OverrideEntry>,
@@ -49,7 +50,7 @@ pub(super) fn undrained(
                 done.rest.insert(other.to_string());
             }
         }
-        done.places.insert(rule.to_string());
+        done.pools.insert(rule.to_string());
         done.overrides.push((OverrideKey::Drain(target), OverrideValue::Lifted));
     }
     done
@@ -66,8 +67,8 @@ mod tests {
         text.parse().unwrap()
     }
 
-    /// What becomes of `drained` in `web` when `backend` is undrained. `db:1` has three addresses, one of
-    /// which another rule knows as `app:1`.
+    /// Undrains `backend` while `drained` are drained in `web`. `db:1` has three addresses, one of
+    /// which another rule uses as `app:1`.
     fn after(drained: &[&str], backend: &str) -> (Vec<String>, String) {
         let text =
             "rules: [{ name: web, listen: \"127.0.0.1:1\", backends: [\"db:1\", \"10.0.0.9:1\"] }]";
@@ -89,7 +90,7 @@ mod tests {
         let done = undrained(&endpoint(backend), entries, &file, &names);
         let shown = |(key, value): &(OverrideKey, OverrideValue)| match value {
             OverrideValue::Lifted => format!("{key} lifted"),
-            // An address of a name is none that the file has.
+            // A resolved address is not in the file, so its fingerprint is 0.
             OverrideValue::Drain { fingerprint: 0, cut: true } => key.to_string(),
             other => panic!("{other:?}"),
         };
@@ -97,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backend_is_undrained_by_either_name_however_it_was_drained() {
+    fn undrain_works_by_hostname_or_address() {
         let all = |lines: &[&str]| -> Vec<String> {
             lines.iter().map(|line| format!("drain web {line}")).collect()
         };

@@ -1,73 +1,74 @@
-//! How far a follower has read the events of each node. It keeps this as a text that needs no
-//! escape in an URL: `SINCE.READ~RING.NUMBER~RING.NUMBER~RING.TIME.FACT`, all in hex.
+//! A follower's position in each node's event ring. Its text form is URL-safe:
+//! `SINCE.READ~RING.NUMBER~RING.NUMBER~RING.TIME.HASH`, with all numbers in hex.
 
 use std::fmt;
 use std::str::FromStr;
 
-use super::SAME_MS;
+use super::MERGE_WINDOW_MS;
 
-/// Most rings in a cursor: those of the nodes that one call asks, and of some that are away.
-const MOST_RINGS: usize = 160;
+/// Maximum number of rings in a cursor: all nodes that one call queries, plus some absent ones.
+const MAX_RINGS: usize = 160;
 
-/// Events that it was told last and a cursor still names.
-const MOST_TOLD: usize = 24;
+/// Maximum number of recently delivered events in a cursor.
+const MAX_DELIVERED: usize = 24;
 
-/// An event that a follower was told.
+/// An event that was delivered to the follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Told {
+pub(super) struct Delivered {
     /// The ring that it came from.
     pub(super) ring: u64,
-    /// When it happened, milliseconds since 1970.
+    /// The event's time, in Unix milliseconds.
     pub(super) unix_ms: u64,
-    /// A hash of what happened to whom.
-    pub(super) fact: u64,
+    /// A hash of the event's kind and subject.
+    pub(super) hash: u64,
 }
 
 /// How far a follower has read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::node) struct Cursor {
-    /// It wants nothing older, milliseconds since 1970.
+    /// The oldest time of interest, in Unix milliseconds.
     pub(super) since_ms: u64,
-    /// When it last read, milliseconds since 1970.
+    /// The time of the last read, in Unix milliseconds.
     pub(super) read_ms: u64,
-    /// The last event that it read, by ring.
+    /// The last sequence number read from each ring.
     positions: Vec<(u64, u64)>,
-    /// What it was told lately, the last first: when the node that told it ends, the others still
-    /// come with the same.
-    pub(super) told: Vec<Told>,
+    /// Recently delivered events, newest first. They suppress duplicates from other nodes after the
+    /// reporting node has stopped.
+    pub(super) delivered: Vec<Delivered>,
 }
 
 impl Cursor {
-    /// Of a follower that has read nothing yet.
+    /// Creates the cursor of a follower that has not read anything.
     pub(in crate::node) fn since(unix_ms: u64) -> Cursor {
-        Cursor { since_ms: unix_ms, read_ms: unix_ms, positions: Vec::new(), told: Vec::new() }
+        Cursor { since_ms: unix_ms, read_ms: unix_ms, positions: Vec::new(), delivered: Vec::new() }
     }
 
-    /// The last event that was read of a ring.
+    /// The last sequence number read from `ring`.
     pub(super) fn position(&self, ring: u64) -> Option<u64> {
         self.positions.iter().find(|(of, _)| *of == ring).map(|(_, number)| *number)
     }
 
-    /// The cursor after `read`; nodes that gave no answer keep their places as long as there is
-    /// room.
-    pub(super) fn moved(
+    /// Returns the cursor after `read`. Nodes that did not respond keep their positions while there
+    /// is room.
+    pub(super) fn advanced(
         &self,
         read_ms: u64,
         read: impl Iterator<Item = (u64, u64)>,
-        mut told: Vec<Told>,
+        mut delivered: Vec<Delivered>,
     ) -> Cursor {
-        told.reverse();
-        told.extend(&self.told);
-        told.retain(|told| told.unix_ms.saturating_add(2 * SAME_MS) > read_ms);
-        told.truncate(MOST_TOLD);
+        delivered.reverse();
+        delivered.extend(&self.delivered);
+        delivered
+            .retain(|delivered| delivered.unix_ms.saturating_add(2 * MERGE_WINDOW_MS) > read_ms);
+        delivered.truncate(MAX_DELIVERED);
         let mut positions: Vec<(u64, u64)> = read.collect();
         for position in &self.positions {
             if positions.iter().all(|(ring, _)| *ring != position.0) {
                 positions.push(*position);
             }
         }
-        positions.truncate(MOST_RINGS);
-        Cursor { since_ms: self.since_ms, read_ms, positions, told }
+        positions.truncate(MAX_RINGS);
+        Cursor { since_ms: self.since_ms, read_ms, positions, delivered }
     }
 }
 
@@ -75,38 +76,38 @@ impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:x}.{:x}", self.since_ms, self.read_ms)?;
         self.positions.iter().try_for_each(|(ring, number)| write!(f, "~{ring:x}.{number:x}"))?;
-        self.told.iter().try_for_each(|Told { ring, unix_ms, fact }| {
-            write!(f, "~{ring:x}.{unix_ms:x}.{fact:x}")
+        self.delivered.iter().try_for_each(|Delivered { ring, unix_ms, hash }| {
+            write!(f, "~{ring:x}.{unix_ms:x}.{hash:x}")
         })
     }
 }
 
-/// A text that is no cursor.
+/// The error for a malformed cursor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid `after` cursor; pass the `next` value from an earlier response")]
-pub(in crate::node) struct NoCursor;
+pub(in crate::node) struct InvalidCursor;
 
 impl FromStr for Cursor {
-    type Err = NoCursor;
+    type Err = InvalidCursor;
 
-    fn from_str(text: &str) -> Result<Cursor, NoCursor> {
-        let numbers = |text: &str| -> Result<Vec<u64>, NoCursor> {
+    fn from_str(text: &str) -> Result<Cursor, InvalidCursor> {
+        let numbers = |text: &str| -> Result<Vec<u64>, InvalidCursor> {
             text.split('.')
-                .map(|text| u64::from_str_radix(text, 16).map_err(|_| NoCursor))
+                .map(|text| u64::from_str_radix(text, 16).map_err(|_| InvalidCursor))
                 .collect()
         };
         let (first, rest) =
             text.split_once('~').map_or((text, None), |(one, rest)| (one, Some(rest)));
-        let &[since_ms, read_ms] = &numbers(first)?[..] else { return Err(NoCursor) };
+        let &[since_ms, read_ms] = &numbers(first)?[..] else { return Err(InvalidCursor) };
         let mut cursor = Cursor { read_ms, ..Cursor::since(since_ms) };
         for part in rest.into_iter().flat_map(|rest| rest.split('~')) {
             match numbers(part)?[..] {
                 [ring, number] => cursor.positions.push((ring, number)),
-                [ring, unix_ms, fact] => cursor.told.push(Told { ring, unix_ms, fact }),
-                _ => return Err(NoCursor),
+                [ring, unix_ms, hash] => cursor.delivered.push(Delivered { ring, unix_ms, hash }),
+                _ => return Err(InvalidCursor),
             }
-            if cursor.positions.len() > MOST_RINGS || cursor.told.len() > MOST_TOLD {
-                return Err(NoCursor);
+            if cursor.positions.len() > MAX_RINGS || cursor.delivered.len() > MAX_DELIVERED {
+                return Err(InvalidCursor);
             }
         }
         Ok(cursor)

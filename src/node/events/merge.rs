@@ -1,32 +1,32 @@
-//! The events of all nodes as one list: in order of time, each once. What several nodes saw is one
-//! event, with the names of who saw it.
+//! Merges the events of all nodes into one chronological list. An event that several nodes observed
+//! appears once, with all their names.
 
 use std::collections::HashMap;
 
-use super::cursor::Told;
-use super::{Cursor, NodeEvent, NodeEvents, SAME_MS};
+use super::cursor::Delivered;
+use super::{Cursor, MERGE_WINDOW_MS, NodeEvent, NodeEvents};
 use crate::admin::api_types::{Event, Events, FromNodes};
 use crate::base::{stable_hash, time};
 
-/// One event and who saw it.
+/// One event and the nodes that observed it.
 struct Group<'a> {
     first: &'a NodeEvent,
     ring: u64,
     seen_by: Vec<&'a str>,
-    /// The follower has it from one of them.
+    /// The follower has already received it from one of the nodes.
     known: bool,
-    /// One of them has seen it long enough ago for the others to have seen it too.
+    /// At least one node observed it long enough ago for the others to catch up.
     settled: bool,
 }
 
-/// What a follower at `cursor` gets of the answers of all nodes, read at `now_ms`.
+/// Merges `responses`, read at `now_ms`, into the events for a follower at `cursor`.
 pub(in crate::node) fn merge(
-    answers: &FromNodes<NodeEvents>,
+    responses: &FromNodes<NodeEvents>,
     cursor: &Cursor,
     now_ms: u64,
 ) -> Events {
     let mut all: Vec<(&str, &NodeEvents, &NodeEvent)> = Vec::new();
-    for node in &answers.nodes {
+    for node in &responses.nodes {
         let events = node.answer.events.iter().chain(&node.answer.new);
         all.extend(events.map(|event| (&*node.node, &node.answer, event)));
     }
@@ -37,9 +37,9 @@ pub(in crate::node) fn merge(
     for (node, of, event) in all {
         let (known, settled) = (event.number <= of.known, event.number <= of.last);
         let same = by_subject.entry((&event.kind, &event.subject)).or_default();
-        // A node that tells the same again means another event.
+        // A repeat from the same node is a separate event.
         let apart = |at: usize| event.unix_ms - groups[at].first.unix_ms;
-        let near = same.partition_point(|at| apart(*at) > SAME_MS);
+        let near = same.partition_point(|at| apart(*at) > MERGE_WINDOW_MS);
         let seen = same[near..].iter().copied().find(|at| !groups[*at].seen_by.contains(&node));
         match seen {
             Some(at) => {
@@ -55,36 +55,42 @@ pub(in crate::node) fn merge(
         }
     }
 
-    groups.retain(|group| group.settled && !group.known && !told_by_gone(group, answers, cursor));
-    let told = groups.iter().map(|group| Told {
+    groups.retain(|group| {
+        group.settled && !group.known && !delivered_by_absent_node(group, responses, cursor)
+    });
+    let delivered = groups.iter().map(|group| Delivered {
         ring: group.ring,
         unix_ms: group.first.unix_ms,
-        fact: fact(group.first),
+        hash: hash(group.first),
     });
-    let told = told.collect();
-    let read = answers.nodes.iter().map(|node| (node.answer.ring, node.answer.last));
+    let delivered = delivered.collect();
+    let read = responses.nodes.iter().map(|node| (node.answer.ring, node.answer.last));
     Events {
-        next: cursor.moved(now_ms, read, told).to_string(),
+        next: cursor.advanced(now_ms, read, delivered).to_string(),
         events: groups.into_iter().map(shown).collect(),
-        left_off: answers.nodes.iter().map(|node| node.answer.left_off).sum(),
-        missing: answers.missing.clone(),
+        left_off: responses.nodes.iter().map(|node| node.answer.left_off).sum(),
+        missing: responses.missing.clone(),
     }
 }
 
-/// Whether the follower has an event from a node that does not answer now.
-fn told_by_gone(group: &Group<'_>, answers: &FromNodes<NodeEvents>, cursor: &Cursor) -> bool {
-    // What a node tells of itself nobody has told before: one that has restarted starts anew.
-    let of_itself = group.seen_by == [&*group.first.subject];
-    !of_itself
-        && cursor.told.iter().any(|told| {
-            told.fact == fact(group.first)
-                && told.unix_ms.abs_diff(group.first.unix_ms) <= SAME_MS
-                && answers.nodes.iter().all(|node| node.answer.ring != told.ring)
+/// Whether the follower already received this event from a node that no longer responds.
+fn delivered_by_absent_node(
+    group: &Group<'_>,
+    responses: &FromNodes<NodeEvents>,
+    cursor: &Cursor,
+) -> bool {
+    // A node's event about itself is never a duplicate: after a restart, it is a new event.
+    let about_itself = group.seen_by == [&*group.first.subject];
+    !about_itself
+        && cursor.delivered.iter().any(|delivered| {
+            delivered.hash == hash(group.first)
+                && delivered.unix_ms.abs_diff(group.first.unix_ms) <= MERGE_WINDOW_MS
+                && responses.nodes.iter().all(|node| node.answer.ring != delivered.ring)
         })
 }
 
-/// The same at every node, and short.
-fn fact(event: &NodeEvent) -> u64 {
+/// A short hash of the kind and subject that is equal on every node.
+fn hash(event: &NodeEvent) -> u64 {
     stable_hash(0, format!("{} {}", event.kind, event.subject).as_bytes()) >> 32
 }
 

@@ -1,27 +1,27 @@
-//! When what could not be written is tried again.
+//! Exponential backoff for failed writes.
 
 use std::time::{Duration, Instant};
 
-/// From a failed write to the next.
-const FIRST: Duration = Duration::from_secs(1);
-/// The longest time between two: each is twice the one before.
-const LONGEST: Duration = Duration::from_secs(60);
+/// Delay after the first failure.
+const INITIAL_DELAY: Duration = Duration::from_secs(1);
+/// Maximum delay. The delay doubles after each failure.
+const MAX_DELAY: Duration = Duration::from_secs(60);
 
-/// The schedule of writes that failed.
+/// The retry schedule.
 #[derive(Debug, Default)]
 pub(in crate::node) struct Retry {
-    /// When the next one is due, and the time after which it is.
+    /// The time of the next attempt and the current delay.
     next: Option<(Instant, Duration)>,
 }
 
 impl Retry {
-    /// A write has ended at `now`, and was `good` or failed.
-    pub(in crate::node) fn ended(&mut self, now: Instant, good: bool) {
-        let wait = self.next.map_or(FIRST, |(_, wait)| (wait * 2).min(LONGEST));
-        self.next = (!good).then_some((now + wait, wait));
+    /// Records the result of a write that finished at `now`.
+    pub(in crate::node) fn ended(&mut self, now: Instant, succeeded: bool) {
+        let wait = self.next.map_or(INITIAL_DELAY, |(_, wait)| (wait * 2).min(MAX_DELAY));
+        self.next = (!succeeded).then_some((now + wait, wait));
     }
 
-    /// When to write again; `None`: the last write was good.
+    /// When to retry, or `None` if the last write succeeded.
     pub(in crate::node) fn due(&self) -> Option<Instant> {
         self.next.map(|(due, _)| due)
     }
@@ -33,7 +33,7 @@ mod tests {
     use crate::base::time;
 
     #[test]
-    fn a_write_that_fails_is_tried_again_ever_more_rarely_until_one_is_good() {
+    fn delay_doubles_up_to_the_maximum_and_resets_on_success() {
         let (began, mut retry) = (time::now(), Retry::default());
         assert_eq!(retry.due(), None);
         let mut waits = Vec::new();
@@ -48,6 +48,6 @@ mod tests {
         retry.ended(now, true);
         assert_eq!(retry.due(), None);
         retry.ended(now, false);
-        assert_eq!(retry.due(), Some(now + FIRST));
+        assert_eq!(retry.due(), Some(now + INITIAL_DELAY));
     }
 }

@@ -1,4 +1,4 @@
-//! Bytes in one direction, as many as the path takes.
+//! Bulk transfer in one direction.
 
 use std::sync::Arc;
 
@@ -8,34 +8,34 @@ use super::{Done, Exchange};
 use crate::cli::bench::connector::{Connector, Stream};
 use crate::cli::bench::failure::Failure;
 
-/// A direction of bulk.
+/// Settings shared by uploads and downloads.
 struct Bulk {
     connector: Arc<Connector>,
     size: usize,
-    /// Each exchange carries all of `size`, for there is a rate to keep; otherwise what one system call
-    /// carries.
-    whole: bool,
+    /// Transfer exactly `size` bytes per exchange, as a fixed rate requires. Otherwise each
+    /// exchange is one read or write.
+    exact: bool,
 }
 
-/// Sends.
+/// Sends data to the server.
 pub(in crate::cli::bench) struct Upload(Bulk);
 
-/// Receives.
+/// Receives data from the server.
 pub(in crate::cli::bench) struct Download(Bulk);
 
 impl Upload {
-    pub(in crate::cli::bench) fn new(connector: Arc<Connector>, size: usize, whole: bool) -> Self {
-        Upload(Bulk { connector, size, whole })
+    pub(in crate::cli::bench) fn new(connector: Arc<Connector>, size: usize, exact: bool) -> Self {
+        Upload(Bulk { connector, size, exact })
     }
 }
 
 impl Download {
-    pub(in crate::cli::bench) fn new(connector: Arc<Connector>, size: usize, whole: bool) -> Self {
-        Download(Bulk { connector, size, whole })
+    pub(in crate::cli::bench) fn new(connector: Arc<Connector>, size: usize, exact: bool) -> Self {
+        Download(Bulk { connector, size, exact })
     }
 }
 
-/// A connection and the bytes to send, or the room to read into.
+/// A connection and its send or receive buffer.
 pub(in crate::cli::bench) type BulkConnection = (Box<dyn Stream>, Vec<u8>);
 
 impl Bulk {
@@ -51,12 +51,12 @@ impl Exchange for Upload {
         self.0.open().await
     }
 
-    async fn exchange(&self, kept: &mut Option<BulkConnection>) -> Result<Done, Failure> {
-        let (mut stream, bytes) = match kept.take() {
+    async fn exchange(&self, slot: &mut Option<BulkConnection>) -> Result<Done, Failure> {
+        let (mut stream, bytes) = match slot.take() {
             Some(connection) => connection,
             None => self.open().await?,
         };
-        let sent = match self.0.whole {
+        let sent = match self.0.exact {
             true => {
                 stream.write_all(&bytes).await?;
                 stream.flush().await?;
@@ -64,7 +64,7 @@ impl Exchange for Upload {
             }
             false => stream.write(&bytes).await?,
         };
-        *kept = Some((stream, bytes));
+        *slot = Some((stream, bytes));
         Ok(Done { sent: sent as u64, ..Done::default() })
     }
 }
@@ -76,19 +76,19 @@ impl Exchange for Download {
         self.0.open().await
     }
 
-    async fn exchange(&self, kept: &mut Option<BulkConnection>) -> Result<Done, Failure> {
-        let (mut stream, mut room) = match kept.take() {
+    async fn exchange(&self, slot: &mut Option<BulkConnection>) -> Result<Done, Failure> {
+        let (mut stream, mut buffer) = match slot.take() {
             Some(connection) => connection,
             None => self.open().await?,
         };
-        let received = match self.0.whole {
-            true => stream.read_exact(&mut room).await?,
-            false => stream.read(&mut room).await?,
+        let received = match self.0.exact {
+            true => stream.read_exact(&mut buffer).await?,
+            false => stream.read(&mut buffer).await?,
         };
         if received == 0 {
             return Err(Failure::closed());
         }
-        *kept = Some((stream, room));
+        *slot = Some((stream, buffer));
         Ok(Done { received: received as u64, ..Done::default() })
     }
 }

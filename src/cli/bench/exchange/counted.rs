@@ -1,5 +1,5 @@
-//! Bytes that a connection carries for several requests at a time: which of them are whose, nobody can
-//! tell, so each that is done takes what has come together.
+//! Counts the bytes of a multiplexed connection. They cannot be attributed to a request, so each
+//! completed request takes the count that has accumulated.
 
 use std::io;
 use std::pin::Pin;
@@ -9,15 +9,15 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Bytes there and back that belong to nobody yet.
+/// Bytes that have not been attributed to a request yet.
 #[derive(Debug, Default)]
-pub(super) struct Carried {
+pub(super) struct ByteCounts {
     sent: AtomicU64,
     received: AtomicU64,
 }
 
-impl Carried {
-    /// Takes them all.
+impl ByteCounts {
+    /// Returns the bytes sent and received, and resets both counts.
     pub(super) fn take(&self) -> (u64, u64) {
         (self.sent.swap(0, Ordering::Relaxed), self.received.swap(0, Ordering::Relaxed))
     }
@@ -26,26 +26,26 @@ impl Carried {
 /// A stream whose bytes are counted.
 pub(super) struct Counted<S> {
     pub(super) stream: S,
-    pub(super) carried: Arc<Carried>,
+    pub(super) counts: Arc<ByteCounts>,
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for Counted<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        room: &mut ReadBuf<'_>,
+        buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let before = room.filled().len();
-        ready!(Pin::new(&mut self.stream).poll_read(context, room))?;
-        let read = (room.filled().len() - before) as u64;
-        self.carried.received.fetch_add(read, Ordering::Relaxed);
+        let before = buffer.filled().len();
+        ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
+        let read = (buffer.filled().len() - before) as u64;
+        self.counts.received.fetch_add(read, Ordering::Relaxed);
         Poll::Ready(Ok(()))
     }
 }
 
 impl<S: AsyncWrite + Unpin> Counted<S> {
     fn sent(&self, sent: io::Result<usize>) -> Poll<io::Result<usize>> {
-        self.carried.sent.fetch_add(*sent.as_ref().unwrap_or(&0) as u64, Ordering::Relaxed);
+        self.counts.sent.fetch_add(*sent.as_ref().unwrap_or(&0) as u64, Ordering::Relaxed);
         Poll::Ready(sent)
     }
 }

@@ -1,4 +1,4 @@
-//! A request of some size, and as many bytes back.
+//! The echo benchmark: sends a message and reads it back.
 
 use std::future::poll_fn;
 use std::io;
@@ -12,22 +12,22 @@ use super::{Done, Exchange};
 use crate::cli::bench::connector::{Connector, Stream};
 use crate::cli::bench::failure::Failure;
 
-/// Bytes of a request that are sent at once, and of an answer that are read at once.
-const PIECE: usize = 64 * 1024;
+/// Maximum size of each read or write.
+const CHUNK_SIZE: usize = 64 * 1024;
 
-/// Sends `size` bytes and waits for as many.
+/// Sends `size` bytes and waits for the same number in return.
 pub(in crate::cli::bench) struct Echo {
     pub(in crate::cli::bench) connector: Arc<Connector>,
     pub(in crate::cli::bench) size: usize,
-    /// Use the connection again.
-    pub(in crate::cli::bench) keep: bool,
+    /// Reuse the connection.
+    pub(in crate::cli::bench) keep_alive: bool,
 }
 
-/// A connection, what is sent on it and what is read from it.
+/// A connection with its send and receive buffers.
 pub(in crate::cli::bench) struct EchoConnection {
     stream: Box<dyn Stream>,
     request: Vec<u8>,
-    room: Vec<u8>,
+    buffer: Vec<u8>,
 }
 
 impl Exchange for Echo {
@@ -35,28 +35,32 @@ impl Exchange for Echo {
 
     async fn open(&self) -> Result<EchoConnection, Failure> {
         let (stream, _) = self.connector.open().await?;
-        let piece = self.size.min(PIECE);
-        // One more, to see what is no echo.
-        Ok(EchoConnection { stream, request: vec![b'.'; piece], room: vec![0; piece + 1] })
+        let chunk_size = self.size.min(CHUNK_SIZE);
+        // One extra byte detects a peer that returns more than it received.
+        Ok(EchoConnection {
+            stream,
+            request: vec![b'.'; chunk_size],
+            buffer: vec![0; chunk_size + 1],
+        })
     }
 
-    async fn exchange(&self, kept: &mut Option<EchoConnection>) -> Result<Done, Failure> {
-        let mut connection = match kept.take() {
+    async fn exchange(&self, slot: &mut Option<EchoConnection>) -> Result<Done, Failure> {
+        let mut connection = match slot.take() {
             Some(connection) => connection,
             None => self.open().await?,
         };
         let mut progress = Progress { unsent: self.size, unread: self.size };
         poll_fn(|context| progress.poll(&mut connection, context)).await?;
-        if self.keep {
-            *kept = Some(connection);
+        if self.keep_alive {
+            *slot = Some(connection);
         }
         let size = self.size as u64;
         Ok(Done { sent: size, received: size, status: None })
     }
 }
 
-/// Sends and reads at the same time: an echo may answer before it has everything, and then waits for
-/// its answer to be read.
+/// Writes and reads concurrently, because an echo server may block on its reply before it has read
+/// the whole message.
 struct Progress {
     unsent: usize,
     unread: usize,
@@ -65,23 +69,23 @@ struct Progress {
 impl Progress {
     fn poll(
         &mut self,
-        EchoConnection { stream, request, room }: &mut EchoConnection,
+        EchoConnection { stream, request, buffer }: &mut EchoConnection,
         context: &mut Context<'_>,
     ) -> Poll<io::Result<()>> {
         while self.unsent > 0 {
-            let piece = &request[..self.unsent.min(request.len())];
-            match Pin::new(&mut *stream).poll_write(context, piece)? {
+            let chunk_size = &request[..self.unsent.min(request.len())];
+            match Pin::new(&mut *stream).poll_write(context, chunk_size)? {
                 Poll::Ready(0) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 Poll::Ready(sent) => self.unsent -= sent,
                 Poll::Pending => break,
             }
         }
         if self.unsent == 0 {
-            // Of TLS; a socket has nothing to flush.
+            // Only TLS has anything to flush.
             let _ = Pin::new(&mut *stream).poll_flush(context)?;
         }
         while self.unread > 0 {
-            let mut read = ReadBuf::new(room);
+            let mut read = ReadBuf::new(buffer);
             ready!(Pin::new(&mut *stream).poll_read(context, &mut read))?;
             match read.filled().len() {
                 0 => return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into())),

@@ -1,41 +1,41 @@
-//! A request of HTTP/1.1. Its text is written once, and answers are read as strictly as the node reads
-//! those of backends.
+//! The HTTP/1.1 benchmark. The request is encoded once, and responses go through the parser that
+//! the proxy uses for backends.
 
 use std::sync::Arc;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::{Done, Exchange};
+use crate::cli::bench::connector::{Connector, Stream};
+use crate::cli::bench::failure::{Failure, FailureKind};
 use crate::http::chunked::{ChunkedBody, Output};
 use crate::http::head::{FieldSpace, HeadLimits};
 use crate::http::message::Framing;
 use crate::http::response::{clarify, parse_response};
-use crate::cli::bench::connector::{Connector, Stream};
-use crate::cli::bench::failure::{Failure, FailureKind};
 
-/// Room to begin with, for small answers.
-const SMALL: usize = 8 * 1024;
-/// Room for an answer that has more: fewer system calls.
-const LARGE: usize = 128 * 1024;
+/// Initial size of the read buffer.
+const INITIAL_BUFFER: usize = 8 * 1024;
+/// Size of the read buffer for large bodies, to save system calls.
+const LARGE_BUFFER: usize = 128 * 1024;
 
-/// Sends a request and reads its answer.
+/// Sends a request and reads its response.
 pub(in crate::cli::bench) struct Http1 {
     pub(in crate::cli::bench) connector: Arc<Connector>,
-    /// By which the end of an answer is found.
+    /// The request method, which affects response framing.
     pub(in crate::cli::bench) method: String,
-    /// The request as it is sent.
+    /// The encoded request.
     pub(in crate::cli::bench) text: Arc<[u8]>,
-    /// Use the connection again.
-    pub(in crate::cli::bench) keep: bool,
+    /// Reuse the connection.
+    pub(in crate::cli::bench) keep_alive: bool,
 }
 
-/// A connection and the room that is read into.
+/// A connection and its read buffer.
 pub(in crate::cli::bench) struct Http1Connection {
     stream: Box<dyn Stream>,
-    room: Vec<u8>,
+    buffer: Vec<u8>,
 }
 
-/// The head of an answer.
+/// A parsed response head.
 struct Head {
     status: u16,
     body: Framing,
@@ -43,11 +43,11 @@ struct Head {
     length: usize,
 }
 
-/// An answer that was read to its end.
+/// A completely read response.
 #[derive(Debug, PartialEq, Eq)]
-struct Answer {
+struct Response {
     status: u16,
-    /// Bytes.
+    /// Size in bytes, including the headers.
     received: u64,
     /// Whether the connection can be used again.
     reusable: bool,
@@ -58,48 +58,48 @@ impl Exchange for Http1 {
 
     async fn open(&self) -> Result<Http1Connection, Failure> {
         let (stream, _) = self.connector.open().await?;
-        Ok(Http1Connection { stream, room: vec![0; SMALL] })
+        Ok(Http1Connection { stream, buffer: vec![0; INITIAL_BUFFER] })
     }
 
-    async fn exchange(&self, kept: &mut Option<Http1Connection>) -> Result<Done, Failure> {
-        let mut connection = match kept.take() {
+    async fn exchange(&self, slot: &mut Option<Http1Connection>) -> Result<Done, Failure> {
+        let mut connection = match slot.take() {
             Some(connection) => connection,
             None => self.open().await?,
         };
         connection.stream.write_all(&self.text).await?;
         connection.stream.flush().await?;
-        let answer = connection.answer(&self.method).await?;
-        if self.keep && answer.reusable {
-            *kept = Some(connection);
+        let response = connection.response(&self.method).await?;
+        if self.keep_alive && response.reusable {
+            *slot = Some(connection);
         }
-        let (sent, received) = (self.text.len() as u64, answer.received);
-        Ok(Done { sent, received, status: Some(answer.status) })
+        let (sent, received) = (self.text.len() as u64, response.received);
+        Ok(Done { sent, received, status: Some(response.status) })
     }
 }
 
 impl Http1Connection {
-    /// Reads a whole answer.
-    async fn answer(&mut self, method: &str) -> Result<Answer, Failure> {
+    /// Reads one complete response.
+    async fn response(&mut self, method: &str) -> Result<Response, Failure> {
         let (mut filled, mut received) = (0, 0);
         let head = 'head: loop {
-            if filled == self.room.len() {
-                // Ends with a head that is too large.
-                self.room.resize(2 * filled, 0);
+            if filled == self.buffer.len() {
+                // The parser's header size limit bounds this growth.
+                self.buffer.resize(2 * filled, 0);
             }
             let read = self.read(filled, usize::MAX).await?;
             (filled, received) = (filled + read, received + read as u64);
-            while let Some(head) = read_head(&mut self.room[..filled], method)? {
+            while let Some(head) = read_head(&mut self.buffer[..filled], method)? {
                 if head.status >= 200 || head.status == 101 {
                     break 'head head;
                 }
-                // It only announces the one that counts.
-                self.room.copy_within(head.length..filled, 0);
+                // Skip an informational (1xx) response.
+                self.buffer.copy_within(head.length..filled, 0);
                 filled -= head.length;
             }
         };
         let beyond = filled - head.length;
-        // Nobody asked for what comes behind an answer.
-        let ends_there = match head.body {
+        // Extra bytes after the response make the connection unusable.
+        let no_extra_bytes = match head.body {
             Framing::None => beyond == 0,
             Framing::Length(length) => match length.checked_sub(beyond as u64) {
                 Some(left) => {
@@ -113,7 +113,7 @@ impl Http1Connection {
                 let mut body = ChunkedBody::new(Output::Content);
                 let (mut from, mut to) = (head.length, filled);
                 loop {
-                    let read = body.filter(&mut self.room[from..to]);
+                    let read = body.filter(&mut self.buffer[from..to]);
                     let read = read.map_err(|error| Failure::new(FailureKind::BadAnswer, error))?;
                     if read.ended {
                         break read.used == to - from;
@@ -124,7 +124,7 @@ impl Http1Connection {
             }
             Framing::UntilClose => {
                 loop {
-                    match self.stream.read(&mut self.room).await? {
+                    match self.stream.read(&mut self.buffer).await? {
                         0 => break,
                         read => received += read as u64,
                     }
@@ -132,13 +132,13 @@ impl Http1Connection {
                 false
             }
         };
-        Ok(Answer { status: head.status, received, reusable: head.keep_alive && ends_there })
+        Ok(Response { status: head.status, received, reusable: head.keep_alive && no_extra_bytes })
     }
 
-    /// Reads the next `length` bytes of a body, and forgets them.
+    /// Reads and discards `length` body bytes.
     async fn skip(&mut self, length: u64) -> Result<(), Failure> {
-        if length > self.room.len() as u64 {
-            self.room.resize(LARGE, 0);
+        if length > self.buffer.len() as u64 {
+            self.buffer.resize(LARGE_BUFFER, 0);
         }
         let mut left = length;
         while left > 0 {
@@ -147,17 +147,17 @@ impl Http1Connection {
         Ok(())
     }
 
-    /// Reads some bytes, `most` at most, into the room behind `from`.
-    async fn read(&mut self, from: usize, most: usize) -> Result<usize, Failure> {
-        let to = self.room.len().min(from.saturating_add(most));
-        match self.stream.read(&mut self.room[from..to]).await? {
+    /// Reads up to `max` bytes into the buffer at offset `from`.
+    async fn read(&mut self, from: usize, max: usize) -> Result<usize, Failure> {
+        let to = self.buffer.len().min(from.saturating_add(max));
+        match self.stream.read(&mut self.buffer[from..to]).await? {
             0 => Err(Failure::closed()),
             read => Ok(read),
         }
     }
 }
 
-/// The head that `bytes` begin with; `None`: it is not whole yet.
+/// Parses the response head at the start of `bytes`. Returns `None` if it is incomplete.
 fn read_head(bytes: &mut [u8], method: &str) -> Result<Option<Head>, Failure> {
     let mut space = FieldSpace::new();
     match parse_response(bytes, &mut space, &HeadLimits::default(), method) {
@@ -178,19 +178,19 @@ fn read_head(bytes: &mut [u8], method: &str) -> Result<Option<Head>, Failure> {
 mod tests {
     use super::*;
 
-    /// What comes of `answer`, sent in pieces of `piece` bytes.
-    async fn read(answer: &str, method: &str, piece: usize) -> Result<Answer, Failure> {
-        let (mut server, client) = tokio::io::duplex(piece);
-        let answer = answer.to_owned();
-        tokio::spawn(async move { server.write_all(answer.as_bytes()).await });
-        let mut connection = Http1Connection { stream: Box::new(client), room: vec![0; 64] };
-        connection.answer(method).await
+    /// Parses `response`, delivered `piece` bytes at a time.
+    async fn read(response: &str, method: &str, chunk_size: usize) -> Result<Response, Failure> {
+        let (mut server, client) = tokio::io::duplex(chunk_size);
+        let response = response.to_owned();
+        tokio::spawn(async move { server.write_all(response.as_bytes()).await });
+        let mut connection = Http1Connection { stream: Box::new(client), buffer: vec![0; 64] };
+        connection.response(method).await
     }
 
     #[tokio::test]
-    async fn an_answer_ends_where_its_head_says() {
+    async fn response_ends_according_to_its_framing() {
         let large = "x".repeat(100_000);
-        for (answer, method, status, reusable) in [
+        for (response, method, status, reusable) in [
             ("HTTP/1.1 204 No Content\r\n\r\n".to_owned(), "GET", 204, true),
             ("HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello".to_owned(), "GET", 200, true),
             ("HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\n".to_owned(), "HEAD", 200, true),
@@ -217,17 +217,17 @@ mod tests {
             ),
             ("HTTP/1.0 200 OK\r\n\r\nuntil the end".to_owned(), "GET", 200, false),
         ] {
-            for piece in [1, 7, 1 << 20] {
-                let read = read(&answer, method, piece).await.unwrap();
-                let want = Answer { status, received: answer.len() as u64, reusable };
-                assert_eq!(read, want, "{} by {piece}", &answer[..answer.len().min(80)]);
+            for chunk_size in [1, 7, 1 << 20] {
+                let read = read(&response, method, chunk_size).await.unwrap();
+                let want = Response { status, received: response.len() as u64, reusable };
+                assert_eq!(read, want, "{} by {chunk_size}", &response[..response.len().min(80)]);
             }
         }
     }
 
     #[tokio::test]
-    async fn half_an_answer_and_none_are_told_apart() {
-        for (answer, kind) in [
+    async fn truncated_and_malformed_responses_are_distinguished() {
+        for (response, kind) in [
             ("", FailureKind::Closed),
             ("HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhell", FailureKind::Closed),
             (
@@ -236,7 +236,7 @@ mod tests {
             ),
             ("220 mail.example.com\r\n\r\n", FailureKind::BadAnswer),
         ] {
-            assert_eq!(read(answer, "GET", 100).await.unwrap_err().kind, kind, "{answer}");
+            assert_eq!(read(response, "GET", 100).await.unwrap_err().kind, kind, "{response}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A request of HTTP/2, one of several at a time on a connection that they share.
+//! The HTTP/2 benchmark: concurrent requests on a shared connection.
 
 use std::sync::Arc;
 
@@ -6,36 +6,36 @@ use bytes::Bytes;
 use h2::client::{self, SendRequest};
 use tokio::sync::Mutex;
 
-use super::counted::{Carried, Counted};
+use super::counted::{ByteCounts, Counted};
 use super::{Done, Exchange};
 use crate::cli::bench::connector::Connector;
 use crate::cli::bench::failure::{Failure, FailureKind};
 
-/// What the server may send before it is told to go on: enough for a path of 10 Gbit/s and 3 ms.
+/// Flow control windows. The connection window suffices for 10 Gbit/s at a 3 ms round trip.
 const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 4 << 20;
 
-/// A connection that takes requests, and what it has carried since somebody looked.
+/// A handle to a shared connection and its byte counts.
 #[derive(Clone)]
 pub(in crate::cli::bench) struct Http2Connection {
     sender: SendRequest<Bytes>,
-    carried: Arc<Carried>,
+    counts: Arc<ByteCounts>,
 }
 
 impl Http2Connection {
-    /// `None`: it takes no more.
+    /// Returns `None` if the connection accepts no more requests.
     async fn ready(self) -> Option<Http2Connection> {
         let sender = self.sender.ready().await.ok()?;
         Some(Http2Connection { sender, ..self })
     }
 }
 
-/// Sends a request and reads its answer.
+/// Sends a request and reads its response.
 pub(in crate::cli::bench) struct Http2 {
     connector: Arc<Connector>,
     request: http::Request<()>,
     body: Bytes,
-    /// Over TLS the server must have agreed.
+    /// Over TLS, the server must negotiate `h2`.
     over_tls: bool,
     shared: Mutex<Option<Http2Connection>>,
 }
@@ -50,7 +50,7 @@ impl Http2 {
         Http2 { connector, request, body, over_tls, shared: Mutex::new(None) }
     }
 
-    /// The connection that all share, when it takes a request; a new one if it does not live any more.
+    /// Returns the shared connection once it can take a request, and reconnects if it has closed.
     async fn ready(&self) -> Result<Http2Connection, Failure> {
         let mut shared = self.shared.lock().await;
         if let Some(connection) = shared.take()
@@ -63,20 +63,20 @@ impl Http2 {
         if self.over_tls && protocol.as_deref() != Some(b"h2") {
             return Err(Failure::new(FailureKind::Tls, "the server does not offer HTTP/2"));
         }
-        let carried = Arc::new(Carried::default());
+        let counts = Arc::new(ByteCounts::default());
         let connecting = client::Builder::new()
             .initial_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .enable_push(false)
-            .handshake::<_, Bytes>(Counted { stream, carried: Arc::clone(&carried) })
+            .handshake::<_, Bytes>(Counted { stream, counts: Arc::clone(&counts) })
             .await;
         let (sender, connection) = connecting?;
-        // Its streams learn of its end by themselves.
+        // The streams report connection errors themselves.
         tokio::spawn(async move { drop(connection.await) });
         let sender = sender.ready().await?;
-        // Both sides' settings belong to no request.
-        carried.take();
-        let connection = Http2Connection { sender, carried };
+        // Do not attribute the connection preface to a request.
+        counts.take();
+        let connection = Http2Connection { sender, counts };
         *shared = Some(connection.clone());
         Ok(connection)
     }
@@ -89,28 +89,29 @@ impl Exchange for Http2 {
         self.ready().await
     }
 
-    async fn exchange(&self, kept: &mut Option<Http2Connection>) -> Result<Done, Failure> {
-        let ready = match kept.take() {
+    async fn exchange(&self, slot: &mut Option<Http2Connection>) -> Result<Done, Failure> {
+        let ready = match slot.take() {
             Some(connection) => connection.ready().await,
             None => None,
         };
-        // A server that has had enough of a connection says so before it ends: that is no failure.
+        // A GOAWAY is not a failure: reconnect and continue.
         let mut connection = match ready {
             Some(connection) => connection,
             None => self.ready().await?,
         };
-        let is_whole = self.body.is_empty();
-        let (answer, mut body) = connection.sender.send_request(self.request.clone(), is_whole)?;
-        if !is_whole {
+        let end_of_stream = self.body.is_empty();
+        let (response, mut body) =
+            connection.sender.send_request(self.request.clone(), end_of_stream)?;
+        if !end_of_stream {
             body.send_data(self.body.clone(), true)?;
         }
-        let answer = answer.await?;
-        let (status, mut body) = (answer.status().as_u16(), answer.into_body());
+        let response = response.await?;
+        let (status, mut body) = (response.status().as_u16(), response.into_body());
         while let Some(data) = body.data().await {
             body.flow_control().release_capacity(data?.len())?;
         }
-        let (sent, received) = connection.carried.take();
-        *kept = Some(connection);
+        let (sent, received) = connection.counts.take();
+        *slot = Some(connection);
         Ok(Done { sent, received, status: Some(status) })
     }
 }
@@ -124,7 +125,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_server_that_has_had_enough_of_a_connection_is_asked_on_another() {
+    async fn goaway_causes_a_reconnect_without_a_failure() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let to = listener.local_addr().unwrap().into();
         let connections = Arc::new(AtomicUsize::new(0));
@@ -133,8 +134,8 @@ mod tests {
             while let Ok((stream, _)) = listener.accept().await {
                 seen.fetch_add(1, Ordering::Relaxed);
                 let mut connection = h2::server::handshake(stream).await.unwrap();
-                while let Some(Ok((_, mut answer))) = connection.accept().await {
-                    answer.send_response(http::Response::new(()), true).unwrap();
+                while let Some(Ok((_, mut response))) = connection.accept().await {
+                    response.send_response(http::Response::new(()), true).unwrap();
                     connection.graceful_shutdown();
                 }
             }
@@ -142,9 +143,9 @@ mod tests {
         let connector = Connector::new(&to, None, &[], false).await.unwrap();
         let request = http::Request::get("http://a/").body(()).unwrap();
         let exchange = Http2::new(Arc::new(connector), request, Bytes::new(), false);
-        let mut kept = None;
+        let mut slot = None;
         while connections.load(Ordering::Relaxed) < 3 {
-            let done = exchange.exchange(&mut kept).await.unwrap();
+            let done = exchange.exchange(&mut slot).await.unwrap();
             assert_eq!(done.status, Some(200));
         }
     }

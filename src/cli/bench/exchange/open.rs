@@ -1,4 +1,4 @@
-//! A connection and its end, with nothing in between.
+//! The connect benchmark: opens a connection and closes it.
 
 use std::sync::Arc;
 
@@ -6,14 +6,14 @@ use super::{Done, Exchange};
 use crate::cli::bench::connector::Connector;
 use crate::cli::bench::failure::Failure;
 
-/// Connects, TLS included, and closes.
+/// Connects, completes the TLS handshake if any, and closes.
 pub(in crate::cli::bench) struct Open(pub(in crate::cli::bench) Arc<Connector>);
 
 impl Exchange for Open {
     type Connection = ();
-    const KEEPS: bool = false;
+    const REUSES_CONNECTIONS: bool = false;
 
-    /// Only to see whether it can be done.
+    /// Only checks that the target is reachable.
     async fn open(&self) -> Result<(), Failure> {
         self.0.open().await.map(drop)
     }

@@ -1,9 +1,9 @@
-use ratatui::Terminal;
-use ratatui::backend::TestBackend;
-use ratatui::crossterm::event::KeyCode;
 use crate::admin::api_types::Event;
 use crate::admin::overview::verdict::{Problem, Verdict};
 use crate::admin::overview::{BackendRow, Overview};
+use ratatui::Terminal;
+use ratatui::backend::TestBackend;
+use ratatui::crossterm::event::KeyCode;
 
 use super::super::keys::press;
 use super::*;
@@ -20,7 +20,7 @@ fn keys(state: &mut State, keys: &str) {
     keys.chars().for_each(|key| _ = press(state, KeyCode::Char(key).into()));
 }
 
-/// Two of `backends` are down, the last of all for a reason that would clear the screen.
+/// A state in which every tenth backend is down. The check result contains terminal controls.
 fn state(backends: usize) -> State {
     let backend = |at: usize| BackendRow {
         rule: "web".into(),
@@ -47,13 +47,13 @@ fn state(backends: usize) -> State {
         subject: "web/10.0.0.7:8081".into(),
         text: "10.0.0.7:8081 is down\u{202e}".into(),
     };
-    state.take_events(vec![event]);
+    state.add_events(vec![event]);
     state.show(View::Backends);
     state
 }
 
 #[test]
-fn the_verdict_stands_on_top_and_what_is_wrong_first() {
+fn summary_is_on_top_and_unhealthy_rows_come_first() {
     let lines = shown(&mut state(20), 120, 30);
     let text = lines.join("\n");
     assert!(lines[0].starts_with("!! 2 things are wrong") && lines[0].contains("lb1"), "{text}");
@@ -61,14 +61,14 @@ fn the_verdict_stands_on_top_and_what_is_wrong_first() {
     assert!(lines[3].contains(" 2 Backends 20 "), "{text}");
     assert!(lines[5].starts_with("!! web") && lines[5].contains("10.0.0.7:8081"), "{text}");
     assert!(lines[6].contains("10.0.0.17:8081") && lines[7].contains("10.0.0.1:8081"), "{text}");
-    // Of which day, and by which clock: it may have been yesterday, and elsewhere.
+    // Events show their date and time zone.
     assert!(text.contains("12-24 03:04:05  10.0.0.7:8081 is down\\u{202e}"), "{text}");
     assert!(text.contains("EVENTS (UTC)"), "{text}");
     assert!(lines[29].starts_with("F1Help"), "{text}");
 }
 
 #[test]
-fn what_others_wrote_gives_the_terminal_no_orders() {
+fn untrusted_text_cannot_control_the_terminal() {
     let mut state = state(8);
     state.message = "\x1b]0;title\x07".into();
     for key in ["", "\n", "6"] {
@@ -80,7 +80,7 @@ fn what_others_wrote_gives_the_terminal_no_orders() {
 }
 
 #[test]
-fn in_a_narrow_terminal_stands_what_matters_most() {
+fn narrow_terminal_keeps_the_essential_columns() {
     let mut state = state(200);
     for (width, height) in [(80, 24), (40, 24), (40, 12)] {
         let lines = shown(&mut state, width, height);
@@ -95,7 +95,7 @@ fn in_a_narrow_terminal_stands_what_matters_most() {
 }
 
 #[test]
-fn the_selected_row_is_always_seen() {
+fn selected_row_is_always_visible() {
     let mut state = state(200);
     for (key, want) in [("G", "10.0.0.200:"), ("k", "10.0.0.199:"), ("g", "10.0.0.7:")] {
         keys(&mut state, key);
@@ -105,18 +105,18 @@ fn the_selected_row_is_always_seen() {
 }
 
 #[test]
-fn a_node_that_does_not_answer_is_never_called_well() {
+fn unreachable_node_is_not_shown_as_healthy() {
     let mut state = state(3);
     state.overview.verdict = Verdict { text: "All is well".into(), ..Verdict::default() };
-    state.take(Err("no node answers".into()));
+    state.update(Err("no node answers".into()));
     let lines = shown(&mut state, 80, 24);
     assert!(lines[0].starts_with("!! lb1: showing stale data: no node answers"), "{lines:?}");
-    state.take(Ok(Box::new(state.overview.clone())));
+    state.update(Ok(Box::new(state.overview.clone())));
     assert!(shown(&mut state, 80, 24)[0].starts_with("All is well"));
 }
 
 #[test]
-fn no_size_of_a_terminal_is_a_fault() {
+fn drawing_does_not_panic_at_any_terminal_size() {
     let mut state = state(30);
     for key in ["", "h", "h/", "x", "\u{7f}", "d"] {
         keys(&mut state, key);
