@@ -69,7 +69,7 @@ const COMMANDS: &[(&[&str], &str)] = &[
     ),
     (
         &["log", "logs", "journal"],
-        "tidegate logs to standard error; for the service, use `journalctl -u tidegate`",
+        "logs go to standard error; for the service, use `journalctl -u tidegate`",
     ),
     (&["version"], "use `tidegate --version`"),
     (

@@ -226,7 +226,7 @@ fn node(node: &NodeRow) -> Row {
             time(node.since_s),
             decimal(node.round_trip_ms),
             integer(node.connections),
-            if node.drift { format!("{config} differs") } else { config }.into(),
+            if node.drift { format!("{config} differs from most common") } else { config }.into(),
             (&node.address).into(),
             (&node.version).into(),
             node.why.clone().unwrap_or_default().into(),
