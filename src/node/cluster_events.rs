@@ -8,7 +8,7 @@ use tokio::time::{sleep, sleep_until};
 
 use super::events::{Cursor, NodeEvents, SETTLE, merge};
 use super::instance::Node;
-use super::peer_calls::Question;
+use super::peer_calls::Query;
 use crate::admin::api_types::Events;
 use crate::admin::event_query::EventQuery;
 use crate::base::{Draining, time};
@@ -42,11 +42,11 @@ impl Node {
         let (mut left_off, mut shutting_down) = (0, false);
         loop {
             let next_poll = time::now() + POLL_INTERVAL;
-            let question = Question::Events { after: cursor.to_string() };
+            let question = Query::Events { after: cursor.to_string() };
             // During shutdown, there is no time left to wait for peers.
             let responses = match shutting_down {
                 true => self.query_local::<NodeEvents>(&question).await,
-                false => self.ask_all(&question).await,
+                false => self.query_all(&question).await,
             };
             let any_new = || responses.nodes.iter().any(|node| node.answer.has_new());
             if std::mem::take(&mut first_read) && any_new() {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde_json::value::{RawValue, to_raw_value};
 
 use super::instance::Node;
-use super::peer_calls::Question;
+use super::peer_calls::Query;
 use crate::admin::commands::CommandError;
 use crate::admin::connections::{
     AboutConnections, Connection, ConnectionFilter, ConnectionQuery, ConnectionSelector,
@@ -40,7 +40,7 @@ impl Node {
         self: &Arc<Self>,
         request: AboutConnections,
     ) -> Result<Box<RawValue>, CommandError> {
-        let all = self.ask_all::<Box<RawValue>>(&Question::Connections(request)).await;
+        let all = self.query_all::<Box<RawValue>>(&Query::Connections(request)).await;
         to_raw_value(&all).map_err(serialization_error)
     }
 

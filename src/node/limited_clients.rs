@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::instance::Node;
-use super::peer_calls::Question;
+use super::peer_calls::Query;
 use crate::admin::limited_clients::{
     ClientFilter, LimitRefusals, LimitedClient, LimitedClients, is_limit_of,
 };
@@ -26,8 +26,8 @@ impl Node {
     ) -> LimitedClients {
         let mut all = LimitedClients::default();
         if filter.all_nodes {
-            let question = Question::LimitedClients { rule: filter.rule.clone() };
-            let responses = self.ask_all(&question).await;
+            let question = Query::LimitedClients { rule: filter.rule.clone() };
+            let responses = self.query_all(&question).await;
             responses.nodes.into_iter().for_each(|node| all.join(node.answer));
             all.missing.extend(responses.missing.into_iter().map(|node| (node.node, node.why)));
             // Failed members are not queried, but may be partitioned and still rejecting clients.

@@ -20,7 +20,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::instance::Node;
-use super::peer_calls::{Question, read};
+use super::peer_calls::{Query, read};
 use crate::admin::api_types::{AbsentLink, PeerLink, PeerLinks};
 use crate::base::{NodeId, NodeName, time};
 use crate::cluster::calls::MOST_ASKED;
@@ -58,7 +58,7 @@ impl Node {
         let contacts = cluster.contacts();
         let caller = contacts.iter().find(|contact| contact.node.to_string() == id);
         let heard_s = caller.and_then(|caller| caller.heard).map(since);
-        let Ok(question) = serde_json::to_vec(&Question::Time) else { return Hearing::default() };
+        let Ok(question) = serde_json::to_vec(&Query::Time) else { return Hearing::default() };
         let (name, started) = (NodeName::from(name), time::unix_ms());
         let calling = async {
             let calling = cluster.call_peers(Some(&name), question);
@@ -91,8 +91,7 @@ impl Node {
         let Some(own) = members.iter().find(|member| member.own) else {
             return PeerLinks::default();
         };
-        let question =
-            Question::Hearing { id: own.node_id.to_string(), name: own.name.to_string() };
+        let question = Query::Hearing { id: own.node_id.to_string(), name: own.name.to_string() };
         let question = serde_json::to_vec(&question).unwrap_or_default();
         let started = time::now();
         ping(cluster, None).await;

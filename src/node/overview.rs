@@ -11,7 +11,7 @@ use tokio::time::{interval_at, sleep};
 
 use super::admin_view::AdminView;
 use super::instance::Node;
-use super::peer_calls::Question;
+use super::peer_calls::Query;
 use super::problems::Cause;
 use crate::admin::NodeApi;
 use crate::admin::api_types::FromNodes;
@@ -113,8 +113,8 @@ impl Node {
 
     /// The recent time series, summed across all nodes.
     pub(super) async fn overview_plots(self: &Arc<Self>) -> Plots {
-        let question = Question::Overview { points: true, backends: false };
-        let answers = self.ask_all::<NodePart>(&question).await;
+        let question = Query::Overview { points: true, backends: false };
+        let answers = self.query_all::<NodePart>(&question).await;
         joined_points(answers.nodes.iter().map(|answer| &answer.answer))
     }
 
@@ -198,8 +198,8 @@ async fn publish_overviews(node: Weak<Node>, sender: watch::Sender<Arc<Overview>
 async fn query_nodes(node: Weak<Node>, wait: Duration, backends: bool) -> Vec<Answer> {
     sleep(wait).await;
     let Some(node) = node.upgrade() else { return Vec::new() };
-    let question = Question::Overview { points: false, backends };
-    let FromNodes { nodes, missing } = node.ask_all(&question).await;
+    let question = Query::Overview { points: false, backends };
+    let FromNodes { nodes, missing } = node.query_all(&question).await;
     let reply = nodes.into_iter().map(|reply| Answer { node: reply.node, part: Ok(reply.answer) });
     reply
         .chain(missing.into_iter().map(|none| Answer { node: none.node, part: Err(none.why) }))

@@ -1,7 +1,7 @@
 //! Queries between nodes, which let any node report on and act on the whole cluster.
 //!
-//! To add a query, add a variant to [`Question`] and an arm to [`Node::handle_query`], and send it
-//! with [`Node::ask_all`]. Queries and responses are JSON, so both can gain fields. A response over
+//! To add a query, add a variant to [`Query`] and an arm to [`Node::handle_query`], and send it
+//! with [`Node::query_all`]. Queries and responses are JSON, so both can gain fields. A response over
 //! 1 MiB is rejected, so one that can grow must drop rows itself and report how many.
 
 use std::sync::{Arc, Weak};
@@ -26,7 +26,7 @@ const ENVELOPE: usize = 1024;
 /// A query from a peer. The variant and field names are a wire format.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Question {
+pub(super) enum Query {
     /// An admin API view of the node.
     View(View),
     /// The node's report for the overview.
@@ -67,7 +67,7 @@ pub(super) async fn serve_peer_queries(node: Weak<Node>, mut questions: Receiver
         let Some(node) = node.upgrade() else { return };
         // The cluster layer bounds the number of concurrent queries.
         tokio::spawn(async move {
-            let reply = match serde_json::from_slice::<Question>(&question.question) {
+            let reply = match serde_json::from_slice::<Query>(&question.question) {
                 Ok(query) => match node.handle_query(query).await {
                     Ok(answer) => Reply::Answer(answer),
                     Err(why) => Reply::Refused(why),
@@ -84,20 +84,18 @@ pub(super) async fn serve_peer_queries(node: Weak<Node>, mut questions: Receiver
 
 impl Node {
     /// Runs a query on this node.
-    async fn handle_query(self: &Arc<Self>, question: Question) -> Result<Box<RawValue>, String> {
+    async fn handle_query(self: &Arc<Self>, question: Query) -> Result<Box<RawValue>, String> {
         match question {
-            Question::View(view) => {
+            Query::View(view) => {
                 let api = AdminView(Arc::downgrade(self));
                 api.view(view).map_err(|error| error.to_string())
             }
-            Question::Overview { points, backends } => {
-                to_json(&self.overview_part(points, backends))
-            }
-            Question::Events { after } => self.local_events(&after),
-            Question::Hearing { id, name } => to_json(&self.hearing(&id, &name).await),
-            Question::Time => to_json(&time::unix_ms()),
-            Question::LimitedClients { rule } => to_json(&self.limited_clients(rule.as_deref())),
-            Question::Connections(asked) => {
+            Query::Overview { points, backends } => to_json(&self.overview_part(points, backends)),
+            Query::Events { after } => self.local_events(&after),
+            Query::Hearing { id, name } => to_json(&self.hearing(&id, &name).await),
+            Query::Time => to_json(&time::unix_ms()),
+            Query::LimitedClients { rule } => to_json(&self.limited_clients(rule.as_deref())),
+            Query::Connections(asked) => {
                 let answer = self.about_connections(&asked, MOST_ANSWER - ENVELOPE).await;
                 answer.map_err(|refused| refused.text().into_owned())
             }
@@ -106,13 +104,13 @@ impl Node {
 
     /// Collects a view from every node.
     pub(super) async fn view_of_all(self: &Arc<Self>, view: View) -> FromNodes<Box<RawValue>> {
-        self.ask_all(&Question::View(view)).await
+        self.query_all(&Query::View(view)).await
     }
 
     /// Queries only this node.
     pub(super) async fn query_local<T: DeserializeOwned>(
         self: &Arc<Self>,
-        question: &Question,
+        question: &Query,
     ) -> FromNodes<T> {
         let own = self.handle_query(question.clone()).await.and_then(|answer| parse(&answer));
         let mut all = FromNodes { nodes: Vec::new(), missing: Vec::new() };
@@ -122,9 +120,9 @@ impl Node {
 
     /// Queries this node and then all peers. Returns the responses and the nodes that did not
     /// respond, within 2 s.
-    pub(super) async fn ask_all<T: DeserializeOwned>(
+    pub(super) async fn query_all<T: DeserializeOwned>(
         self: &Arc<Self>,
-        question: &Question,
+        question: &Query,
     ) -> FromNodes<T> {
         let mut all = self.query_local(question).await;
         let peers = match (&self.cluster, serde_json::to_vec(question)) {
