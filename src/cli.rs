@@ -16,6 +16,7 @@ mod console;
 mod demo;
 pub mod doctor;
 mod events;
+mod forget;
 mod help;
 mod hints;
 pub mod init;
@@ -127,14 +128,16 @@ enum Command {
     /// that backend's configuration
     #[command(subcommand)]
     Backend(BackendCommand),
-    /// Check whether a node is ready. Exits 0 if it is, and otherwise prints the reason and exits
-    /// 1. Intended for container health checks
+    /// Check whether a node is ready. Exits 0 if it is, and otherwise prints the reason and
+    /// exits 1. Intended for container health checks
     Health(AdminArgs),
     /// Reload a node's configuration and wait for the result. Also reopens the access log, like
     /// SIGHUP. If the configuration is rejected, prints every error and exits 1
     Reload(NodeArgs),
     /// Shut down a node gracefully. The node drains its connections, leaves the cluster and exits
     Leave(NodeArgs),
+    /// Make the cluster stop expecting a node that is gone for good
+    Forget(forget::ForgetArgs),
     /// Manage the gossip encryption keys. To rotate a key, run `install`, `use` and `remove` in
     /// that order, and complete each step on every node before the next. Running nodes reload the
     /// key file automatically
@@ -216,6 +219,7 @@ pub fn main() -> ExitCode {
         Command::Health(args) => admin_api::health(&args),
         Command::Reload(args) => admin_api::reload(&args),
         Command::Leave(args) => admin_api::leave(&args),
+        Command::Forget(args) => forget::forget(&args),
         Command::Keys(command) => keys::command::run(command),
         Command::Certs(args) => test_tools::make_certs(args),
         Command::BackendServer(args) => test_tools::backend(&args),

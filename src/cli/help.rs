@@ -22,7 +22,10 @@ const GROUPS: &[(&str, &[&str])] = &[
         ],
     ),
     ("Runtime overrides (cluster-wide)", &["ban", "unban", "bans", "drain", "undrain", "backend"]),
-    ("Setup and maintenance", &["init", "keys", "doctor", "health", "leave", "completions"]),
+    (
+        "Setup and maintenance",
+        &["init", "keys", "doctor", "health", "leave", "forget", "completions"],
+    ),
     ("Testing", &["demo", "certs", "backend-server", "client", "bench"]),
 ];
 

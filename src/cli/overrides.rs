@@ -225,7 +225,7 @@ fn selector_body(
 }
 
 /// Sends a cluster-wide command to the node and prints the result.
-fn run_command(
+pub(super) fn run_command(
     node: &NodeArgs,
     kind: CommandKind,
     body: &serde_json::Value,

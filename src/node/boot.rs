@@ -20,6 +20,7 @@ use super::overview::record_traffic;
 use super::peer_calls::serve_peer_queries;
 use super::reload_status::ReloadStatus;
 use super::round_robin::round_robin_start;
+use super::startup_wait::wait_for_peers;
 use super::tickets::rotate_tickets;
 use crate::admin::{self, ServerPlan};
 use crate::balance::LoadTable;
@@ -284,6 +285,11 @@ impl Node {
         self.digest.publish(plan.digest.clone());
         self.plan.store(Arc::new(plan));
         self.publish_snapshot(next, &previous);
+        if let Some(cluster) = self.cluster.as_ref().filter(|_| !self.serving.load(Relaxed)) {
+            // The sockets are already listening, so new connections queue in their backlog.
+            wait_for_peers(|| cluster.startup_sync()).await;
+            self.publish_bans();
+        }
         listeners.open(bound, &self.workers);
         Ok(())
     }

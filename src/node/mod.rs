@@ -40,6 +40,7 @@ mod run;
 mod service_manager;
 mod shared_clients;
 mod shown_config;
+mod startup_wait;
 mod tickets;
 
 pub use boot::BootError;

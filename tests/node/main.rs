@@ -10,6 +10,7 @@ mod ending;
 mod events;
 #[path = "../support/pages.rs"]
 mod examples;
+mod forget;
 mod going_down;
 mod grpc;
 #[path = "../support/grpc.rs"]
@@ -25,9 +26,11 @@ mod route_overrides;
 mod sessions;
 mod shown_config;
 mod sockets;
+mod startup;
 #[path = "../support/mod.rs"]
 mod support;
 mod tickets;
 mod tls_modes;
+mod user_limits;
 mod waiting;
 mod world;

@@ -10,6 +10,7 @@ mod cluster;
 pub(super) mod command;
 mod configured;
 pub mod host;
+mod label;
 mod network;
 mod resources;
 mod running;
@@ -123,6 +124,7 @@ const CHECKS: &[Check] = &[
     ("mtu", network::mtu),
     ("gossip_buffer", network::gossip_buffer),
     ("gossip", cluster::gossip),
+    ("cluster_label", label::check),
     ("members", cluster::members),
     ("config_drift", cluster::config_drift),
     ("peers", cluster::peers),

@@ -10,6 +10,7 @@ mod circuits;
 mod clock;
 mod duplicate_ids;
 mod events;
+mod forget;
 mod gone;
 mod io;
 mod isolation;
@@ -24,6 +25,7 @@ mod persisted;
 mod push_pull;
 mod receive;
 mod requests;
+mod startup;
 mod tick;
 mod tickets;
 
@@ -60,6 +62,7 @@ const TRY_SEALED: Duration = Duration::from_secs(1);
 pub use absent::AbsentPeer;
 pub use asking::CallId;
 pub use io::{Input, MachineDeps, Output, Setup, StreamEvent, WayTo};
+pub use startup::StartupSync;
 
 /// One node's part of the cluster.
 pub struct GossipMachine {
@@ -111,6 +114,8 @@ pub struct GossipMachine {
     roster_stale: bool,
     /// Whether a peer has ever answered.
     answered: bool,
+    /// Whether any valid datagram has arrived.
+    peer_reachable: bool,
     leaving: bool,
     left: bool,
     diagnosis: SelfDiagnosis,
@@ -121,6 +126,7 @@ pub struct GossipMachine {
     fault: Option<(Instant, String)>,
     isolation: isolation::Isolation,
     absent: absent::Absent,
+    forgotten: forget::Forgotten,
     /// Until when another node's claim on this node's address is reported.
     claimed_until: Option<Instant>,
     /// When each kind of repeated log line was last written.
@@ -189,6 +195,7 @@ impl GossipMachine {
             next_maintenance: now,
             roster_stale: true,
             answered: false,
+            peer_reachable: false,
             leaving: false,
             left: false,
             diagnosis: SelfDiagnosis::Sound,
@@ -197,6 +204,7 @@ impl GossipMachine {
             fault: None,
             isolation: isolation::Isolation::new(now),
             absent: absent::Absent::default(),
+            forgotten: forget::Forgotten::default(),
             claimed_until: None,
             logged: HashMap::new(),
             setup,
@@ -219,6 +227,7 @@ impl GossipMachine {
             }
             Input::Datagram { from, bytes } => {
                 let received = self.receive(now, from, bytes);
+                self.peer_reachable |= received.is_ok();
                 let rejected = received.err().filter(|reason| isolation::may_isolate(*reason));
                 self.absent.record(now, from, rejected);
                 if let Err(reason) = received {
@@ -254,6 +263,7 @@ impl GossipMachine {
             Input::Call { call, to, question } => self.call_peers(now, call, to, question),
             Input::Ping(to) => self.ping_peers(now, to),
             Input::Answer { stream, answer } => self.answer_peer(now, stream, answer),
+            Input::Forget(node) => self.forget(now, node),
             Input::Leaving => self.announce_leaving(now),
             Input::Leave => {
                 self.announce_leaving(now);
