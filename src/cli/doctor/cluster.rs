@@ -112,7 +112,9 @@ fn diagnose_absent_peer(
         Some(AbsentLink { failed: false, .. }) => {
             "this node does not share limits, bans or health status with it"
         }
-        _ => "the other nodes take over its share, and it stays listed for three days",
+        _ => {
+            "the other nodes take over its share, and it stays listed for three days or until `tidegate forget`"
+        }
     };
     let (measured, needed, why, command) = match link {
         None => {
