@@ -1,55 +1,62 @@
-//! The commands and their arguments. Exit codes: 0, 1 for a configuration or start-up fault and for a node that
-//! does not answer or is not ready, 2 for wrong usage.
+//! The command line: argument parsing and one module per command.
+//!
+//! Exit codes are 0 for success, 2 for invalid usage, and 1 for any other failure.
 
+mod admin_api;
 mod all_nodes;
+pub mod backend_server;
 mod backends;
-mod bench;
+pub mod bench;
+pub mod certs;
+mod check;
+pub mod client;
 mod configuration;
 mod connections;
 mod console;
-mod doctor;
+mod demo;
+pub mod doctor;
 mod events;
 mod forget;
-mod habits;
-mod init;
-mod keys;
+mod help;
+mod hints;
+pub mod init;
+pub mod keys;
 mod limits;
 mod names;
 mod overrides;
-mod overview;
-mod running;
-mod shipped;
+mod packaging;
 mod show_config;
+mod test_tools;
 mod top;
-mod trying;
+mod user;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use crate::admin::commands::CommandKind;
+use crate::admin::tables;
+use crate::node;
 use clap::{ArgAction, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
-use tidegate::admin::commands::CommandKind;
-use tidegate::admin::tables;
-use tidegate::node;
 
+use admin_api::{AdminArgs, NodeArgs, ViewArgs, view};
 use all_nodes::NodeScopeArgs;
 use backends::BackendsArgs;
 use configuration::{CheckArgs, ConfigArgs, FileArgs, RunArgs};
 use connections::ConnectionsArgs;
-use console::Fault;
-use doctor::DoctorArgs;
+use console::CliError;
+use doctor::command::DoctorArgs;
 use events::EventArgs;
-use init::InitArgs;
-use keys::KeysCommand;
+use init::command::InitArgs;
+use keys::command::KeysCommand;
 use limits::LimitsArgs;
 use overrides::{BackendCommand, BackendSelectorArgs, BanArgs, CutDrainArgs, UnbanArgs};
-use running::{AdminArgs, NodeArgs, ViewArgs, view};
-use shipped::{CompletionsArgs, ManPagesArgs};
+use packaging::{CompletionsArgs, ManPagesArgs};
 use show_config::ConfigCommand;
+use test_tools::{BackendArgs, CertsArgs, ClientArgs};
 use top::TopArgs;
-use trying::{BackendArgs, CertsArgs, ClientArgs};
 
-/// A load balancer that comes as a cluster.
+/// A TCP, TLS and HTTP load balancer with built-in clustering.
 #[derive(Debug, Parser)]
 #[command(
     name = "tidegate",
@@ -62,133 +69,137 @@ struct Cli {
     command: Option<Command>,
     #[command(flatten)]
     run: ConfigArgs,
-    /// Check the configuration and show every fault, as `check` does
+    /// Validate the configuration and exit, like `tidegate check`
     #[arg(short, long)]
     test: bool,
     /// Print the version
     #[arg(id = "version", short = 'V', visible_short_alias = 'v', long = "version",
         action = ArgAction::Version)]
     _version: Option<bool>,
-    /// As of `run`
+    /// Same as `run --last-good`
     #[arg(long, value_name = "DIRECTORY", hide = true)]
     last_good: Option<PathBuf>,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run a node (what happens when no command is given)
+    /// Run a node (the default command)
     Run(RunArgs),
-    /// Check a configuration and show every fault
+    /// Validate a configuration and report every error
     Check(CheckArgs),
-    /// Write a configuration to begin with: one that runs at once, alone or in a cluster
+    /// Write a starter configuration for a single node or a cluster
     Init(InitArgs),
-    /// What is wrong with this machine and the cluster, and the command that mends each. Exits 1 when
-    /// something is
+    /// Diagnose this host and the cluster. Prints a suggested command for each problem, and exits 1
+    /// if it finds any
     Doctor(DoctorArgs),
-    /// The configuration that a node runs
+    /// Print the effective configuration or its JSON Schema
     #[command(subcommand)]
     Config(ConfigCommand),
-    /// Three nodes and three backends on this machine, to try things
+    /// Run a demo cluster of three nodes and three backends on loopback
     Demo,
-    /// The cluster's members as a node sees them
+    /// List the cluster members as one node sees them
     Members(ViewArgs),
-    /// Backends, their health and who voted how
+    /// List backends with their health and each node's vote
     Backends(BackendsArgs),
-    /// Show rate limits on one node, or with `--all-nodes` on every node. With `--clients`, show the
-    /// limited clients of the whole cluster
+    /// Show rate limits or rate-limited clients. Covers one node by default, and the whole cluster
+    /// with `--all-nodes` or `--clients`
     Limits(LimitsArgs),
-    /// Show rules and their traffic on one node, or with `--all-nodes` on every node
+    /// Show rules and their traffic. Covers one node by default, and every node with `--all-nodes`
     Rules(NodeScopeArgs),
-    /// Live connections of all nodes: who is connected to what, since when, how much moved; and ending
-    /// them
+    /// List or close open connections on all nodes
     Connections(ConnectionsArgs),
-    /// One node: ready, configuration, gossip
+    /// Show one node's readiness, configuration and gossip status
     Status(ViewArgs),
-    /// The whole cluster in a terminal, live
+    /// Monitor the cluster live in the terminal
     Top(TopArgs),
-    /// What happened in the cluster, in order; with --follow also what happens from now on
+    /// List cluster events in chronological order
     Events(EventArgs),
-    /// Refuse connections of a client, on every node
+    /// Block a client IP address or network on every node
     Ban(BanArgs),
-    /// Lift a ban, on every node
+    /// Remove a ban on every node
     Unban(UnbanArgs),
-    /// Who is banned
+    /// List active bans
     Bans(ViewArgs),
-    /// Send a backend no new connections; live ones go on, or are cut
+    /// Stop sending new connections to a backend
     Drain(CutDrainArgs),
-    /// Take a drained backend in again
+    /// Return a drained backend to service
     Undrain(BackendSelectorArgs),
-    /// Change a rule's backends on every node, until a reload changes that very backend
+    /// Add, remove or reweight a backend on every node. The override lasts until a reload changes
+    /// that backend's configuration
     #[command(subcommand)]
     Backend(BackendCommand),
-    /// Exit 0 when the node is alive and ready, 1 with the reason otherwise (for containers)
+    /// Check whether a node is ready. Exits 0 if it is, and otherwise prints the reason and
+    /// exits 1. Intended for container health checks
     Health(AdminArgs),
-    /// Have a node read its configuration again, and wait for it. Opens the access log anew as well, as
-    /// SIGHUP does. Exits 1 with every fault when the configuration is refused
+    /// Reload a node's configuration and wait for the result. Also reopens the access log, like
+    /// SIGHUP. If the configuration is rejected, prints every error and exits 1
     Reload(NodeArgs),
-    /// Have a node leave its cluster, drain and stop
+    /// Shut down a node gracefully. The node drains its connections, leaves the cluster and exits
     Leave(NodeArgs),
     /// Make the cluster stop expecting a node that is gone for good
     Forget(forget::ForgetArgs),
-    /// The cluster's keys, by which gossip is sealed
+    /// Manage the gossip encryption keys. To rotate a key, run `install`, `use` and `remove` in
+    /// that order, and complete each step on every node before the next. Running nodes reload the
+    /// key file automatically
     #[command(subcommand)]
     Keys(KeysCommand),
-    /// Certificates to try things: an authority, a server, clients, and some that must be refused
+    /// Generate a test CA with server and client certificates. The set includes an expired and a
+    /// revoked client certificate
     Certs(CertsArgs),
-    /// A small named backend, to try things: prints every line that comes, and answers it
+    /// Run a test backend that identifies itself in its responses. By default it prints and replies
+    /// to each line it receives
     BackendServer(BackendArgs),
-    /// Send a line now and then and print what becomes of it; ends with a summary. Exits 1 when no
-    /// reply came
+    /// Run a test client that sends lines and prints the replies. Prints a summary on exit, and
+    /// exits 1 if it received no reply
     Client(ClientArgs),
-    /// Measure what a path carries and how long it takes: HTTP, echo, connections, bulk. Exits 1 when
-    /// nothing came through
+    /// Measure throughput and latency. Exits 1 if nothing succeeded
     #[command(subcommand)]
-    Bench(bench::BenchCommand),
-    /// Print what a shell completes commands and options by
+    Bench(bench::command::BenchCommand),
+    /// Print a shell completion script
     Completions(CompletionsArgs),
-    /// Write the man pages of all commands into a directory (for packages)
+    /// Write man pages for all commands to a directory (for packaging)
     #[command(hide = true)]
     ManPages(ManPagesArgs),
 }
 
 impl Cli {
-    /// Parses the words that were typed, the program's name first.
-    fn read(words: &[OsString]) -> Result<Cli, clap::Error> {
-        let mut command = overview::grouped(Cli::command());
-        let matches = command.try_get_matches_from_mut(words)?;
+    /// Parses the command line. The first element is the program name.
+    fn read(argv: &[OsString]) -> Result<Cli, clap::Error> {
+        let mut command = help::grouped(Cli::command());
+        let matches = command.try_get_matches_from_mut(argv)?;
         Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))
     }
 
-    /// The command that was named, or what the options alone ask for.
-    fn meant(self) -> Command {
-        let at = FileArgs { named: self.run, file: None };
+    /// Returns the subcommand. Without one, `-t` selects `check` and anything else `run`.
+    fn into_command(self) -> Command {
+        let path_args = FileArgs { option: self.run, file: None };
         self.command.unwrap_or(match self.test {
-            true => Command::Check(CheckArgs { at, user: None }),
-            false => Command::Run(RunArgs { at, last_good: self.last_good }),
+            true => Command::Check(CheckArgs { path_args, user: None }),
+            false => Command::Run(RunArgs { path_args, last_good: self.last_good }),
         })
     }
 }
 
 /// Reads the command line and runs the command.
-pub(crate) fn main() -> ExitCode {
-    let words = habits::as_ours(std::env::args_os().collect());
-    let command = match Cli::read(&words) {
-        Ok(cli) => cli.meant(),
-        Err(error) => match habits::hint(&error, &words) {
+pub fn main() -> ExitCode {
+    let argv = hints::translate_args(std::env::args_os().collect());
+    let command = match Cli::read(&argv) {
+        Ok(cli) => cli.into_command(),
+        Err(error) => match hints::hint(&error, &argv) {
             Some(hint) => return fail(&hint, 2),
             None => error.exit(),
         },
     };
-    let done = match command {
-        Command::Run(args) => return node::run(&args.at.path(), args.last_good.as_deref()),
-        Command::Check(args) => return node::check(&args.at.path(), args.user.as_deref()),
-        Command::Init(args) => init::init(&args),
-        Command::Doctor(args) => match doctor::doctor(&args) {
+    let result = match command {
+        Command::Run(args) => return node::run(&args.path_args.path(), args.last_good.as_deref()),
+        Command::Check(args) => return check::check(&args.path_args.path(), args.user.as_deref()),
+        Command::Init(args) => init::command::run(&args),
+        Command::Doctor(args) => match doctor::command::run(&args) {
             Ok(code) => return code,
-            Err(fault) => Err(fault),
+            Err(message) => Err(message),
         },
         Command::Config(command) => show_config::run(&command),
-        Command::Demo => return node::demo(),
+        Command::Demo => return demo::demo(),
         Command::Members(args) => view(&args, "/api/v1/members", tables::members),
         Command::Backends(args) => backends::backends(&args),
         Command::Limits(args) => limits::limits(&args),
@@ -205,27 +216,27 @@ pub(crate) fn main() -> ExitCode {
         Command::Drain(args) => overrides::drain(&args),
         Command::Undrain(args) => overrides::undrain(&args),
         Command::Backend(command) => overrides::change_backend(&command),
-        Command::Health(args) => running::health(&args),
-        Command::Reload(args) => running::reload(&args),
-        Command::Leave(args) => running::leave(&args),
+        Command::Health(args) => admin_api::health(&args),
+        Command::Reload(args) => admin_api::reload(&args),
+        Command::Leave(args) => admin_api::leave(&args),
         Command::Forget(args) => forget::forget(&args),
-        Command::Keys(command) => keys::change_keys(command),
-        Command::Certs(args) => trying::make_certs(args),
-        Command::BackendServer(args) => trying::backend(&args),
-        Command::Client(args) => trying::run_client(args),
-        Command::Bench(command) => bench::run(command),
-        Command::Completions(args) => shipped::completions(&args, Cli::command()),
-        Command::ManPages(args) => shipped::man_pages(&args, Cli::command()),
+        Command::Keys(command) => keys::command::run(command),
+        Command::Certs(args) => test_tools::make_certs(args),
+        Command::BackendServer(args) => test_tools::backend(&args),
+        Command::Client(args) => test_tools::run_client(args),
+        Command::Bench(command) => bench::command::run(command),
+        Command::Completions(args) => packaging::completions(&args, Cli::command()),
+        Command::ManPages(args) => packaging::man_pages(&args, Cli::command()),
     };
-    match done {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
-        Err(Fault::Usage(fault)) => fail(&fault, 2),
-        Err(Fault::Failed(fault)) => fail(&fault, 1),
+        Err(CliError::Usage(message)) => fail(&message, 2),
+        Err(CliError::Failed(message)) => fail(&message, 1),
     }
 }
 
-fn fail(fault: &str, code: u8) -> ExitCode {
-    console::remark(format_args!("{fault}"));
+fn fail(message: &str, code: u8) -> ExitCode {
+    console::print_note(format_args!("{message}"));
     ExitCode::from(code)
 }
 
@@ -236,34 +247,34 @@ mod tests {
 
     use super::*;
 
-    fn words(line: &str) -> Vec<OsString> {
-        habits::as_ours(line.split_whitespace().map(OsString::from).collect())
+    fn argv(line: &str) -> Vec<OsString> {
+        hints::translate_args(line.split_whitespace().map(OsString::from).collect())
     }
 
     fn parse(line: &str) -> Result<Cli, clap::Error> {
-        Cli::read(&words(line))
+        Cli::read(&argv(line))
     }
 
-    /// Which of the two the line asks for, and the file.
-    fn asked(line: &str) -> (&'static str, PathBuf) {
-        match parse(line).unwrap().meant() {
-            Command::Run(args) => ("run", args.at.path()),
-            Command::Check(args) => ("check", args.at.path()),
+    /// Returns whether `line` selects `run` or `check`, and the configuration path.
+    fn selected(line: &str) -> (&'static str, PathBuf) {
+        match parse(line).unwrap().into_command() {
+            Command::Run(args) => ("run", args.path_args.path()),
+            Command::Check(args) => ("check", args.path_args.path()),
             other => panic!("{other:?}"),
         }
     }
 
     fn config(line: &str) -> PathBuf {
-        asked(line).1
+        selected(line).1
     }
 
     #[test]
-    fn the_command_line_is_sound() {
+    fn clap_definitions_are_consistent() {
         Cli::command().debug_assert();
     }
 
     #[test]
-    fn run_is_what_happens_without_a_command() {
+    fn run_is_the_default_command() {
         assert_eq!(config("tidegate"), Path::new("lb.yaml"));
         assert_eq!(config("tidegate -c a.yaml"), Path::new("a.yaml"));
         assert_eq!(config("tidegate run --config a.yaml"), Path::new("a.yaml"));
@@ -273,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_checked_and_run_as_others_have_it() {
+    fn nginx_and_haproxy_flags_select_check_or_run() {
         for (line, command, file) in [
             ("tidegate -t", "check", "lb.yaml"),
             ("tidegate --test", "check", "lb.yaml"),
@@ -289,14 +300,14 @@ mod tests {
             ("tidegate run -f a.yaml", "run", "a.yaml"),
             ("tidegate run -c -", "run", "-"),
         ] {
-            assert_eq!(asked(line), (command, file.into()), "{line}");
+            assert_eq!(selected(line), (command, file.into()), "{line}");
         }
     }
 
     #[test]
-    fn a_command_of_others_is_answered_by_ours() {
-        let hint = |line: &str| habits::hint(&parse(line).unwrap_err(), &words(line));
-        for (line, ours) in [
+    fn commands_of_other_proxies_get_a_hint() {
+        let hint = |line: &str| hints::hint(&parse(line).unwrap_err(), &argv(line));
+        for (line, expected) in [
             ("tidegate start", "`tidegate run FILE`"),
             ("tidegate start --config a.yaml", "`tidegate run FILE`"),
             ("tidegate stop", "`tidegate leave`"),
@@ -310,18 +321,18 @@ mod tests {
             ("tidegate -D -f a.yaml", "`tidegate run FILE`"),
             ("tidegate -f a.yaml -sf 12", "`tidegate reload`"),
             ("tidegate site.yaml", "`tidegate run site.yaml`"),
-            ("tidegate backends web", "write `--rule web`"),
-            ("tidegate config show web", "write `--rule web`"),
-            ("tidegate ban 203.0.113.7 10m", "write `--for 10m`"),
-            ("tidegate ban 10.0.0.1 10.0.0.2", "once more for `10.0.0.2`"),
-            ("tidegate drain a:1 b:2", "once more for `b:2`"),
-            ("tidegate connections 10.0.0.0/8", "write `--client 10.0.0.0/8`"),
-            ("tidegate connections a:1", "write `--backend a:1`"),
-            ("tidegate reload -c a.yaml", "leave the rest out"),
+            ("tidegate backends web", "use `--rule web`"),
+            ("tidegate config show web", "use `--rule web`"),
+            ("tidegate ban 203.0.113.7 10m", "use `--for 10m`"),
+            ("tidegate ban 10.0.0.1 10.0.0.2", "run it again for `10.0.0.2`"),
+            ("tidegate drain a:1 b:2", "run it again for `b:2`"),
+            ("tidegate connections 10.0.0.0/8", "use `--client 10.0.0.0/8`"),
+            ("tidegate connections a:1", "use `--backend a:1`"),
+            ("tidegate reload -c a.yaml", "takes no configuration file"),
             ("tidegate watch", "`tidegate top`"),
         ] {
             let hint = hint(line);
-            assert!(hint.as_ref().is_some_and(|hint| hint.contains(ours)), "{line}: {hint:?}");
+            assert!(hint.as_ref().is_some_and(|hint| hint.contains(expected)), "{line}: {hint:?}");
         }
         for line in [
             "tidegate fly",
@@ -334,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_usage_is_exit_code_2_and_help_is_not() {
+    fn invalid_usage_exits_2_and_help_exits_0() {
         for line in [
             "tidegate fly",
             "tidegate run --confg a.yaml",

@@ -1,13 +1,11 @@
-//! The command line of tidegate.
-
-mod cli;
+//! The tidegate binary.
 
 use std::process::ExitCode;
 
-/// Short-lived allocations of many connections, spread over the worker threads.
+/// mimalloc suits the many short-lived allocations that connections make across worker threads.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    cli::main()
+    tidegate::cli::main()
 }

@@ -2,17 +2,18 @@
 
 use std::path::{Path, PathBuf};
 
+use crate::admin::shown_config::ShownConfig;
+use crate::config;
+use crate::config::effective::{ShowOptions, show};
 use clap::{Args, Subcommand, ValueEnum};
-use tidegate::admin::shown_config::ShownConfig;
-use tidegate::config;
-use tidegate::config::effective::{ShowOptions, show};
 
-use super::console::{Fault, block_on, failed, print};
-use super::running::{JsonArgs, NodeArgs, client, with_query};
+use super::admin_api::{JsonArgs, NodeArgs, client, with_query};
+use super::console::{CliError, block_on, failed, print};
 
 #[derive(Clone, Debug, Subcommand)]
 pub(super) enum ConfigCommand {
-    /// What a node runs, with every default filled in and without secrets; `tidegate check` takes it
+    /// Print a node's effective configuration, including defaults and without secrets. The output
+    /// is valid input for `tidegate check`
     Show(ShowArgs),
     /// Print a JSON Schema of the configuration file, for completion and validation in editors
     Schema,
@@ -22,16 +23,16 @@ pub(super) enum ConfigCommand {
 pub(super) struct ShowArgs {
     #[command(flatten)]
     node: NodeArgs,
-    /// Show what this file (or directory) comes to, and ask no node
+    /// Read this file or directory instead of querying a node
     #[arg(long, value_name = "FILE", conflicts_with_all = ["admin", "token_file"])]
     file: Option<PathBuf>,
-    /// Only what differs from the defaults
+    /// Show only settings that differ from the defaults
     #[arg(long)]
     changed: bool,
-    /// Only this rule
+    /// Show only this rule
     #[arg(long, value_name = "RULE")]
     rule: Option<String>,
-    /// A configuration with remarks, or JSON
+    /// Print annotated YAML or JSON
     #[arg(long, value_enum, default_value_t = Format::Yaml, default_value_if("json", "true", "json"))]
     format: Format,
     #[command(flatten)]
@@ -44,7 +45,7 @@ enum Format {
     Json,
 }
 
-pub(super) fn run(command: &ConfigCommand) -> Result<(), Fault> {
+pub(super) fn run(command: &ConfigCommand) -> Result<(), CliError> {
     let args = match command {
         ConfigCommand::Show(args) => args,
         ConfigCommand::Schema => return print(&format!("{:#}\n", config::json_schema())),
@@ -55,10 +56,10 @@ pub(super) fn run(command: &ConfigCommand) -> Result<(), Fault> {
     }
 }
 
-fn show_file(file: &Path, args: &ShowArgs) -> Result<(), Fault> {
+fn show_file(file: &Path, args: &ShowArgs) -> Result<(), CliError> {
     let plan = config::load(file).map_err(failed)?.plan;
     let options = ShowOptions { changed: args.changed, rule: args.rule.clone() };
-    let shown = show(&plan, &options, &[]).map_err(Fault::Failed)?;
+    let shown = show(&plan, &options, &[]).map_err(CliError::Failed)?;
     if args.format == Format::Yaml {
         return print(&shown.to_yaml());
     }
@@ -67,7 +68,7 @@ fn show_file(file: &Path, args: &ShowArgs) -> Result<(), Fault> {
     print(&(serde_json::to_string(&shown).map_err(failed)? + "\n"))
 }
 
-fn show_running(args: &ShowArgs) -> Result<(), Fault> {
+fn show_running(args: &ShowArgs) -> Result<(), CliError> {
     let format = (args.format == Format::Yaml).then_some("yaml");
     let changed = args.changed.then_some("true");
     let query = [("changed", changed), ("rule", args.rule.as_deref()), ("format", format)];

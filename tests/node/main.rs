@@ -26,6 +26,7 @@ mod retries;
 mod route_overrides;
 mod sessions;
 mod shown_config;
+mod sockets;
 mod startup;
 #[path = "../support/mod.rs"]
 mod support;

@@ -1,0 +1,167 @@
+//! The test backend's HTTP/1.1 server, with controllable response size, status and delay.
+
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use http_body_util::BodyExt;
+use hyper::body::{Body, Bytes, Frame, Incoming, SizeHint};
+use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Request, Response, StatusCode};
+use hyper_util::rt::{TokioIo, TokioTimer};
+
+use super::request_dump::{as_json, as_text, wants_json};
+use super::{Stream, greeting};
+
+/// Upper limit for `/delay/TIME`.
+const MAX_DELAY: Duration = Duration::from_secs(60);
+/// The bytes of `/bytes/N`.
+static ZEROS: [u8; 64 * 1024] = [b'0'; 64 * 1024];
+
+/// Handles the requests of one backend.
+pub(super) struct HttpResponder {
+    name: String,
+    greeting: Bytes,
+    name_header: HeaderValue,
+    failing: AtomicBool,
+}
+
+impl HttpResponder {
+    pub(super) fn new(name: &str) -> Self {
+        HttpResponder {
+            name: name.to_owned(),
+            greeting: greeting(name).into(),
+            // A name that is not a valid header value still appears in the body.
+            name_header: HeaderValue::from_str(name).unwrap_or(HeaderValue::from_static("?")),
+            failing: AtomicBool::new(false),
+        }
+    }
+
+    pub(super) async fn serve(self: Arc<Self>, stream: impl Stream) {
+        let service = service_fn(|request| {
+            let responder = Arc::clone(&self);
+            async move { Ok::<_, Infallible>(responder.response(request).await) }
+        });
+        let mut builder = http1::Builder::new();
+        // Never time out idle connections; the proxy in front decides when to close them.
+        builder.timer(TokioTimer::new()).header_read_timeout(None).half_close(true);
+        let _ = builder.serve_connection(TokioIo::new(stream), service).await;
+    }
+
+    async fn response(&self, request: Request<Incoming>) -> Response<Reply> {
+        let (request, mut body) = request.into_parts();
+        // An unread body would prevent connection reuse.
+        while let Some(Ok(_)) = body.frame().await {}
+        let json = wants_json(&request.headers);
+        let named = || match json {
+            true => Reply::json(as_json(&self.name, &request)),
+            false => Reply::text(self.greeting.clone()),
+        };
+        let path = request.uri.path();
+        let mut parts = path.trim_start_matches('/').splitn(2, '/');
+        let (first, second) = (parts.next().unwrap_or_default(), parts.next());
+        let number = second.and_then(|text| text.parse::<u64>().ok());
+        let time = second.and_then(delay);
+        let (status, body) = match (first, second, number, time) {
+            ("", None, ..) => (StatusCode::OK, named()),
+            ("healthz", None, ..) if self.failing.load(Ordering::Relaxed) => {
+                (StatusCode::SERVICE_UNAVAILABLE, Reply::text("failing\n"))
+            }
+            ("healthz", None, ..) => (StatusCode::OK, Reply::text("ok\n")),
+            ("fail", None, ..) => {
+                let failed = self.failing.fetch_xor(true, Ordering::Relaxed);
+                let now = if failed { "healthy again\n" } else { "failing from now on\n" };
+                (StatusCode::OK, Reply::text(now))
+            }
+            ("bytes", _, Some(length), _) => (StatusCode::OK, Reply::zeros(length)),
+            ("delay", _, _, Some(time)) => {
+                tokio::time::sleep(time.min(MAX_DELAY)).await;
+                (StatusCode::OK, named())
+            }
+            // A 1xx response is not final, so the client would wait forever.
+            ("status", _, Some(code @ 200..=599), _) => {
+                (StatusCode::from_u16(code as u16).unwrap_or_default(), named())
+            }
+            ("healthz" | "fail" | "bytes" | "delay" | "status", ..) => {
+                let what = "try /healthz, /fail, /bytes/N, /delay/200ms, /status/200..599\n";
+                (StatusCode::NOT_FOUND, Reply::text(what))
+            }
+            _ if json => (StatusCode::OK, named()),
+            _ => {
+                let shown = [&self.greeting[..], as_text(&request).as_bytes()].concat();
+                (StatusCode::OK, Reply::text(shown))
+            }
+        };
+        let kind = HeaderValue::from_static(body.kind);
+        let mut response = Response::new(body);
+        *response.status_mut() = status;
+        response.headers_mut().insert(CONTENT_TYPE, kind);
+        response
+            .headers_mut()
+            .insert(HeaderName::from_static("x-backend"), self.name_header.clone());
+        response
+    }
+}
+
+/// Parses a duration such as `200ms`, or a bare number of milliseconds.
+fn delay(text: &str) -> Option<Duration> {
+    let ms = text.parse().map(Duration::from_millis);
+    ms.ok().or_else(|| humantime::parse_duration(text).ok())
+}
+
+/// A response body: `text`, followed by `zeros` filler bytes that are streamed.
+struct Reply {
+    /// The media type.
+    kind: &'static str,
+    text: Bytes,
+    zeros: u64,
+}
+
+impl Reply {
+    const TEXT: &str = "text/plain; charset=utf-8";
+
+    fn text(text: impl Into<Bytes>) -> Self {
+        Reply { kind: Reply::TEXT, text: text.into(), zeros: 0 }
+    }
+
+    fn json(text: String) -> Self {
+        Reply { kind: "application/json", text: text.into(), zeros: 0 }
+    }
+
+    fn zeros(length: u64) -> Self {
+        Reply { kind: Reply::TEXT, text: Bytes::new(), zeros: length }
+    }
+}
+
+impl Body for Reply {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        if !self.text.is_empty() {
+            return Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut self.text)))));
+        }
+        if self.zeros == 0 {
+            return Poll::Ready(None);
+        }
+        let length = self.zeros.min(ZEROS.len() as u64);
+        self.zeros -= length;
+        Poll::Ready(Some(Ok(Frame::data(Bytes::from_static(&ZEROS[..length as usize])))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.text.is_empty() && self.zeros == 0
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        SizeHint::with_exact(self.zeros.saturating_add(self.text.len() as u64))
+    }
+}

@@ -1,0 +1,74 @@
+//! Maps client names to file names. The encoding is reversible and cannot escape the directory.
+
+/// Returns the file stem for `client`, with unsafe characters percent-encoded.
+pub(crate) fn stem(client: &str) -> String {
+    let mut stem = String::with_capacity(client.len());
+    for (at, character) in client.char_indices() {
+        let plain = match character {
+            // A leading dot would hide the file.
+            '.' => at > 0,
+            '-' | '_' | '~' | '@' | '+' | '=' | ',' => true,
+            _ => character.is_ascii_alphanumeric() || !character.is_ascii(),
+        };
+        if plain {
+            stem.push(character);
+        } else {
+            stem += &format!("%{:02X}", u32::from(character));
+        }
+    }
+    stem
+}
+
+/// Decodes a file stem into the client name.
+pub(crate) fn client(stem: &str) -> String {
+    let mut parts = stem.split('%');
+    let mut client = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let code = part.get(..2).and_then(|code| u8::from_str_radix(code, 16).ok());
+        match code.filter(u8::is_ascii) {
+            Some(code) => {
+                client.push(code.into());
+                client += &part[2..];
+            }
+            // The file was not named by this command.
+            None => {
+                client.push('%');
+                client += part;
+            }
+        }
+    }
+    client
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::{Component, Path};
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn ordinary_names_are_not_encoded() {
+        for name in ["client.a", "revoked", "jörg", "a@example.com", "web-01.example.com"] {
+            assert_eq!(stem(name), name);
+        }
+        assert_eq!(stem("../team a/b"), "%2E.%2Fteam%20a%2Fb");
+    }
+
+    proptest! {
+        #[test]
+        fn encoding_is_reversible_and_yields_one_path_component(name in "(\\PC|[./%\\\\ ]){1,12}") {
+            let stem = stem(&name);
+            prop_assert_eq!(client(&stem), name);
+            let file = format!("{stem}.crt");
+            let parts: Vec<_> = Path::new(&file).components().collect();
+            prop_assert!(matches!(parts[..], [Component::Normal(part)] if part == &*file));
+        }
+
+        #[test]
+        fn decoding_never_panics(stem in "\\PC{0,12}") {
+            client(&stem);
+        }
+    }
+}

@@ -1,0 +1,414 @@
+//! Reads the state of this host and of the node's process from `/proc` and `/sys`. Values that the
+//! kernel does not provide are `None`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+/// Kernel settings and resource usage.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Host {
+    /// Maximum length of a listener's accept queue.
+    pub somaxconn: Option<u64>,
+    /// `tcp_syncookies`: 0 is off.
+    pub syn_cookies: Option<u64>,
+    /// The ephemeral port range.
+    pub local_ports: Option<(u64, u64)>,
+    /// The value of `ip_local_reserved_ports`, such as `8080,9000-9010`.
+    pub reserved_ports: String,
+    /// TCP ports that have a listener.
+    pub listening: BTreeSet<u16>,
+    /// `tcp_tw_reuse`: 1 is on, and 2 is loopback only.
+    pub tcp_tw_reuse: Option<u64>,
+    /// Current and maximum number of conntrack entries.
+    pub conntrack: Option<(u64, u64)>,
+    /// `rmem_max`, the maximum socket receive buffer in bytes.
+    pub receive_buffer: Option<u64>,
+    /// `nr_open`, the highest possible file descriptor limit.
+    pub max_files: Option<u64>,
+    /// Available and total memory, in bytes.
+    pub memory: Option<(u64, u64)>,
+    /// Network interfaces that are up, excluding loopback, with their MTU.
+    pub links: Vec<(String, u64)>,
+    /// TCP connections by remote address.
+    pub connections: BTreeMap<SocketAddr, Connections>,
+    /// Datagrams dropped because the receive buffer was full, by local port.
+    pub lost_datagrams: BTreeMap<u16, u64>,
+}
+
+/// Connections to one address.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Connections {
+    /// All connections that occupy a port.
+    pub all: u64,
+    /// The subset in TIME_WAIT.
+    pub time_wait: u64,
+}
+
+/// The node's process, or this process if no node runs on this host.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Process {
+    /// The node's PID, or `None` if no node runs on this host.
+    pub node: Option<u32>,
+    /// Number of open file descriptors.
+    pub open_files: Option<u64>,
+    /// The file descriptor limit. Without a node this is the hard limit, which a node adopts at
+    /// startup.
+    pub max_files: Option<u64>,
+    /// Bytes swapped out.
+    pub swapped: Option<u64>,
+    /// The path of the memory cgroup.
+    pub cgroup: Option<String>,
+    /// The cgroup's memory usage, excluding reclaimable page cache, and its limit.
+    pub memory: Option<(u64, u64)>,
+    /// Total and throttled scheduling periods, if there is a CPU quota.
+    pub throttled: Option<(u64, u64)>,
+}
+
+/// A root directory with `proc` and `sys` in it.
+#[derive(Clone, Copy, Debug)]
+pub struct Root<'a>(pub &'a Path);
+
+impl Root<'_> {
+    fn text(&self, path: &str) -> Option<String> {
+        fs::read_to_string(self.0.join(path)).ok()
+    }
+
+    fn number(&self, path: &str) -> Option<u64> {
+        self.text(path)?.trim().parse().ok()
+    }
+
+    /// Whether PID `id` is a tidegate process. The PID reported by a remote or containerized node
+    /// refers to a different process here.
+    pub fn runs_node(&self, id: u32) -> bool {
+        self.text(&format!("proc/{id}/comm")).is_some_and(|name| name.trim() == "tidegate")
+    }
+
+    /// Reads the host's state, and the sockets in the network namespace of process `node`.
+    pub fn host(&self, node: Option<u32>) -> Host {
+        let of = |name: &str| self.number(&format!("proc/sys/net/{name}"));
+        let process = node.map_or("self".to_owned(), |id| id.to_string());
+        let net =
+            |table: &str| self.text(&format!("proc/{process}/net/{table}")).unwrap_or_default();
+        let range = self.text("proc/sys/net/ipv4/ip_local_port_range");
+        let reserved = self.text("proc/sys/net/ipv4/ip_local_reserved_ports").unwrap_or_default();
+        let memory = self.text("proc/meminfo").unwrap_or_default();
+        let mut connections = BTreeMap::new();
+        let mut listening = BTreeSet::new();
+        let mut lost_datagrams = BTreeMap::new();
+        for table in ["tcp", "tcp6"] {
+            count_connections(&net(table), &mut connections, &mut listening);
+        }
+        for table in ["udp", "udp6"] {
+            count_lost(&net(table), &mut lost_datagrams);
+        }
+        Host {
+            somaxconn: of("core/somaxconn"),
+            syn_cookies: of("ipv4/tcp_syncookies"),
+            local_ports: range.as_deref().and_then(pair),
+            reserved_ports: reserved.trim().to_owned(),
+            listening,
+            tcp_tw_reuse: of("ipv4/tcp_tw_reuse"),
+            conntrack: of("netfilter/nf_conntrack_count").zip(of("netfilter/nf_conntrack_max")),
+            receive_buffer: of("core/rmem_max"),
+            max_files: self.number("proc/sys/fs/nr_open"),
+            memory: kib(&memory, "MemAvailable:").zip(kib(&memory, "MemTotal:")),
+            links: self.links(),
+            connections,
+            lost_datagrams,
+        }
+    }
+
+    fn links(&self) -> Vec<(String, u64)> {
+        let entries = fs::read_dir(self.0.join("sys/class/net")).into_iter().flatten().flatten();
+        let mut links: Vec<_> = entries
+            .filter_map(|entry| {
+                let name = entry.file_name().into_string().ok()?;
+                let state = self.text(&format!("sys/class/net/{name}/operstate"))?;
+                let up = state.trim() == "up" && name != "lo";
+                up.then_some(self.number(&format!("sys/class/net/{name}/mtu"))?)
+                    .map(|mtu| (name, mtu))
+            })
+            .collect();
+        links.sort();
+        links
+    }
+
+    /// Reads the state of process `node`, or of this process.
+    pub fn process(&self, node: Option<u32>) -> Process {
+        let id = node.map_or("self".to_owned(), |id| id.to_string());
+        let read = |name: &str| self.text(&format!("proc/{id}/{name}")).unwrap_or_default();
+        let limits = read("limits");
+        let files = limits.lines().find_map(|line| line.strip_prefix("Max open files"));
+        let files = files.map(|limits| limits.split_whitespace().take(2).map(limit).collect());
+        let files: Vec<u64> = files.unwrap_or_default();
+        let open = fs::read_dir(self.0.join(format!("proc/{id}/fd")));
+        let groups = read("cgroup");
+        Process {
+            node,
+            open_files: open.ok().map(|entries| entries.count() as u64),
+            max_files: files.get(usize::from(node.is_none())).copied(),
+            swapped: kib(&read("status"), "VmSwap:"),
+            cgroup: cgroup(&groups, "memory").map(|(_, path)| path.to_owned()),
+            memory: self.group_memory(&groups),
+            throttled: self.group_throttled(&groups),
+        }
+    }
+
+    /// Reads a cgroup file. In a container the cgroup path may be the host's, while the container's
+    /// own files are at the root of the hierarchy.
+    fn group_text(&self, groups: &str, controller: &str, name: &str) -> Option<String> {
+        let (folder, path) = cgroup(groups, controller)?;
+        let top = PathBuf::from("sys/fs/cgroup").join(folder);
+        let within = top.join(path.trim_start_matches('/')).join(name);
+        let read = |path: PathBuf| fs::read_to_string(self.0.join(path)).ok();
+        read(within).or_else(|| read(top.join(name)))
+    }
+
+    fn group_memory(&self, groups: &str) -> Option<(u64, u64)> {
+        let first = |names: [&str; 2]| {
+            let text = names.iter().find_map(|name| self.group_text(groups, "memory", name))?;
+            Some(limit(text.trim()))
+        };
+        let used = first(["memory.current", "memory.usage_in_bytes"])?;
+        let max = first(["memory.max", "memory.limit_in_bytes"])?;
+        // Exclude inactive page cache. Log writes fill the cgroup with it, and the kernel reclaims
+        // it before it kills anything.
+        let stat = self.group_text(groups, "memory", "memory.stat").unwrap_or_default();
+        let of = |name| stat.lines().find_map(|line| line.strip_prefix(name)?.parse().ok());
+        // In cgroup v1, use the total, which includes child cgroups as the usage does.
+        let cached = of("total_inactive_file ").or_else(|| of("inactive_file ")).unwrap_or(0);
+        // cgroup v1 reports a huge number when there is no limit.
+        (max < 1 << 60).then_some((used.saturating_sub(cached), max))
+    }
+
+    fn group_throttled(&self, groups: &str) -> Option<(u64, u64)> {
+        let text = self.group_text(groups, "cpu", "cpu.stat")?;
+        let of = |name: &str| {
+            let value = |line: &str| line.strip_prefix(name)?.trim().parse().ok();
+            text.lines().find_map(value)
+        };
+        let quota =
+            self.group_text(groups, "cpu", "cpu.max").is_some_and(|max| !max.starts_with("max"))
+                || self
+                    .group_text(groups, "cpu", "cpu.cfs_quota_us")
+                    .is_some_and(|quota| !quota.starts_with('-'));
+        of("nr_periods ").zip(of("nr_throttled ")).filter(|_| quota)
+    }
+}
+
+/// Finds `controller` in the text of `/proc/*/cgroup`. Returns its directory under `/sys/fs/cgroup`
+/// and the cgroup path.
+fn cgroup<'a>(groups: &'a str, controller: &str) -> Option<(&'a str, &'a str)> {
+    let lines = || groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
+    // cgroup v1 lists controllers, and v2 has a single line without any.
+    let named = |(names, _): &(&str, &str)| names.split(',').any(|name| name == controller);
+    lines().find(named).or_else(|| lines().find(|(names, _)| names.is_empty()))
+}
+
+/// Parses a limit, and maps `unlimited` and `max` to `u64::MAX`.
+fn limit(word: &str) -> u64 {
+    word.parse().unwrap_or(u64::MAX)
+}
+
+fn pair(text: &str) -> Option<(u64, u64)> {
+    let mut words = text.split_whitespace().map(|word| word.parse().ok());
+    words.next()?.zip(words.next()?)
+}
+
+/// The value of a line `NAME  12 kB`, in bytes.
+fn kib(text: &str, name: &str) -> Option<u64> {
+    let line = text.lines().find_map(|line| line.strip_prefix(name))?;
+    line.split_whitespace().next()?.parse::<u64>().ok().map(|kib| kib * 1024)
+}
+
+/// Counts the connections in `/proc/net/tcp` by remote address, and collects the listening ports.
+fn count_connections(
+    table: &str,
+    counts: &mut BTreeMap<SocketAddr, Connections>,
+    listening: &mut BTreeSet<u16>,
+) {
+    for line in table.lines().skip(1) {
+        let mut words = line.split_whitespace().skip(1);
+        let mut next = || words.next().and_then(address);
+        let (Some(own), Some(other), Some(state)) = (next(), next(), words.next()) else {
+            continue;
+        };
+        if state == "0A" {
+            listening.insert(own.port());
+        } else if other.port() != 0 {
+            let count: &mut Connections = counts.entry(other).or_default();
+            count.all += 1;
+            count.time_wait += u64::from(state == "06");
+        }
+    }
+}
+
+/// Adds the last column of `/proc/net/udp` by local port.
+fn count_lost(table: &str, counts: &mut BTreeMap<u16, u64>) {
+    for line in table.lines().skip(1) {
+        let mut words = line.split_whitespace();
+        let at = words.nth(1).and_then(address);
+        if let Some((at, lost)) = at.zip(words.last().and_then(|word| word.parse::<u64>().ok())) {
+            *counts.entry(at.port()).or_default() += lost;
+        }
+    }
+}
+
+/// Parses an address from `/proc/net`, which consists of native-endian 32-bit words in hex.
+fn address(text: &str) -> Option<SocketAddr> {
+    let (ip, port) = text.split_once(':')?;
+    let port = u16::from_str_radix(port, 16).ok()?;
+    let word = |at: usize| u32::from_str_radix(ip.get(at..at + 8)?, 16).ok().map(u32::to_ne_bytes);
+    let ip: IpAddr = match ip.len() {
+        8 => Ipv4Addr::from(word(0)?).into(),
+        32 => {
+            let mut octets = [0; 16];
+            for (at, part) in octets.chunks_mut(4).enumerate() {
+                part.copy_from_slice(&word(at * 8)?);
+            }
+            Ipv6Addr::from(octets).to_canonical()
+        }
+        _ => return None,
+    };
+    Some(SocketAddr::new(ip, port))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A root directory with these files.
+    fn root(files: &[(&str, &str)]) -> tempfile::TempDir {
+        let dir = tempfile::tempdir().unwrap();
+        for (name, text) in files {
+            let path = dir.path().join(name);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, text).unwrap();
+        }
+        dir
+    }
+
+    #[test]
+    fn host_state_is_parsed_from_proc_and_sys() {
+        let tcp = "  sl  local_address rem_address   st tx_queue rx_queue
+   0: 00000000:1F90 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 1 1
+   1: 0100007F:C350 0101000A:1F91 01 00000000:00000000 00:00000000 00000000     0        0 2 1
+   2: 0100007F:C351 0101000A:1F91 06 00000000:00000000 00:00000000 00000000     0        0 0 3
+";
+        let tcp6 =
+            "  sl  local_address                         remote_address                        st
+   0: 0000000000000000FFFF00000100007F:C352 0000000000000000FFFF00000101000A:1F91 06 0 0
+";
+        let udp = "   sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode ref pointer drops
+   12: 00000000:2382 00000000:0000 07 00000000:00000000 00:00000000 00000000     0        0 19 2 0 17
+";
+        let dir = root(&[
+            ("proc/sys/net/core/somaxconn", "128\n"),
+            ("proc/sys/net/core/rmem_max", "212992\n"),
+            ("proc/sys/net/ipv4/ip_local_port_range", "32768\t60999\n"),
+            ("proc/sys/net/ipv4/ip_local_reserved_ports", "9000-9010\n"),
+            ("proc/sys/net/netfilter/nf_conntrack_count", "7\n"),
+            ("proc/sys/net/netfilter/nf_conntrack_max", "100\n"),
+            ("proc/meminfo", "MemTotal:       1024 kB\nMemFree: 3 kB\nMemAvailable:    512 kB\n"),
+            ("proc/7/net/tcp", tcp),
+            ("proc/7/net/tcp6", tcp6),
+            ("proc/7/net/udp", udp),
+            ("sys/class/net/lo/operstate", "unknown\n"),
+            ("sys/class/net/eth0/operstate", "up\n"),
+            ("sys/class/net/eth0/mtu", "1500\n"),
+            ("sys/class/net/eth1/operstate", "down\n"),
+            ("sys/class/net/eth1/mtu", "68\n"),
+        ]);
+        let host = Root(dir.path()).host(Some(7));
+        let backend = "10.0.1.1:8081".parse().unwrap();
+        let expected = Host {
+            somaxconn: Some(128),
+            local_ports: Some((32768, 60999)),
+            reserved_ports: "9000-9010".to_owned(),
+            listening: BTreeSet::from([8080]),
+            conntrack: Some((7, 100)),
+            receive_buffer: Some(212_992),
+            memory: Some((512 << 10, 1 << 20)),
+            links: vec![("eth0".to_owned(), 1500)],
+            connections: BTreeMap::from([(backend, Connections { all: 3, time_wait: 2 })]),
+            lost_datagrams: BTreeMap::from([(9090, 17)]),
+            ..Host::default()
+        };
+        assert_eq!(host, expected);
+    }
+
+    #[test]
+    fn process_limits_are_read_from_cgroup_v1_and_v2() {
+        let limits = "Limit   Soft Limit  Hard Limit  Units
+Max open files            1024                 524288               files
+";
+        let shared = [
+            ("proc/7/limits", limits),
+            ("proc/7/comm", "tidegate\n"),
+            ("proc/7/fd/0", ""),
+            ("proc/7/fd/1", ""),
+            ("proc/7/status", "VmRSS:\t 9 kB\nVmSwap:\t    2048 kB\n"),
+        ];
+        let second = [
+            ("proc/7/cgroup", "0::/system.slice/tidegate.service\n"),
+            ("sys/fs/cgroup/system.slice/tidegate.service/memory.current", "990\n"),
+            (
+                "sys/fs/cgroup/system.slice/tidegate.service/memory.stat",
+                "anon 800\nfile 190\ninactive_anon 0\ninactive_file 90\nactive_file 100\n",
+            ),
+            ("sys/fs/cgroup/system.slice/tidegate.service/memory.max", "1000\n"),
+            ("sys/fs/cgroup/system.slice/tidegate.service/cpu.max", "50000 100000\n"),
+            (
+                "sys/fs/cgroup/system.slice/tidegate.service/cpu.stat",
+                "usage_usec 5\nnr_periods 100\nnr_throttled 30\n",
+            ),
+        ];
+        // As in a container, where the cgroup path is the host's.
+        let first = [
+            ("proc/7/cgroup", "5:cpu,cpuacct:/docker/ab\n4:memory:/docker/ab\n0::/\n"),
+            ("sys/fs/cgroup/memory/memory.usage_in_bytes", "990\n"),
+            (
+                "sys/fs/cgroup/memory/memory.stat",
+                "cache 190\ninactive_file 7\ntotal_cache 190\ntotal_inactive_file 90\n",
+            ),
+            ("sys/fs/cgroup/memory/memory.limit_in_bytes", "1000\n"),
+            ("sys/fs/cgroup/cpu,cpuacct/cpu.cfs_quota_us", "50000\n"),
+            ("sys/fs/cgroup/cpu,cpuacct/cpu.stat", "nr_periods 100\nnr_throttled 30\n"),
+        ];
+        for (files, group) in [(&second, "/system.slice/tidegate.service"), (&first, "/docker/ab")]
+        {
+            let dir = root(&[&shared[..], &files[..]].concat());
+            let root = Root(dir.path());
+            assert!(root.runs_node(7) && !root.runs_node(8));
+            let expected = Process {
+                node: Some(7),
+                open_files: Some(2),
+                max_files: Some(1024),
+                swapped: Some(2 << 20),
+                cgroup: Some(group.to_owned()),
+                memory: Some((900, 1000)),
+                throttled: Some((100, 30)),
+            };
+            assert_eq!(root.process(Some(7)), expected);
+        }
+        let unlimited = [
+            ("proc/7/cgroup", "0::/a\n"),
+            ("sys/fs/cgroup/a/memory.current", "900\n"),
+            ("sys/fs/cgroup/a/memory.max", "max\n"),
+            ("sys/fs/cgroup/a/cpu.max", "max 100000\n"),
+            ("sys/fs/cgroup/a/cpu.stat", "nr_periods 0\nnr_throttled 0\n"),
+        ];
+        let dir = root(&unlimited);
+        let process = Root(dir.path()).process(Some(7));
+        assert_eq!((process.memory, process.throttled), (None, None));
+    }
+
+    #[test]
+    fn real_host_and_process_can_be_read() {
+        let root = Root(Path::new("/"));
+        assert!(root.host(None).memory.unwrap().1 > 1 << 20);
+        assert!(root.process(None).max_files.unwrap() > 0);
+    }
+}

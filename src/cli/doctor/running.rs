@@ -1,0 +1,101 @@
+//! Checks of the configuration, readiness and certificates, using the node's status or else the
+//! file.
+
+use super::{CheckResult, Facts, FileState, Finding, shell_quote};
+use crate::base::text::first_fault;
+
+pub(super) fn configuration(facts: &Facts) -> CheckResult {
+    let mut found = Vec::new();
+    let needed = "a valid configuration".to_owned();
+    if let FileState::Invalid(file, errors) = &facts.file {
+        let s = if *errors == 1 { "" } else { "s" };
+        found.push(Finding {
+            measured: format!("{file} has {errors} error{s}"),
+            needed,
+            why: "a node cannot start with this file, and a running node keeps its previous \
+                 configuration"
+                .to_owned(),
+            command: format!("tidegate check {}", shell_quote(file)),
+            ..Finding::default()
+        });
+    } else if let Ok(node) = &facts.node
+        && !node.status.config.ok
+    {
+        let error = node.status.config.error.as_deref().unwrap_or_default();
+        found.push(Finding {
+            measured: format!("rejected: {}", first_fault(error, "the command below lists them")),
+            needed,
+            why: "the node is still running its previous configuration".to_owned(),
+            command: "tidegate reload".to_owned(),
+            ..Finding::default()
+        });
+    }
+    match &facts.file {
+        FileState::Missing if found.is_empty() && facts.node.is_err() => {
+            Err("no configuration file found; specify one with `--config`".to_owned())
+        }
+        _ => Ok(found),
+    }
+}
+
+pub(super) fn ready(facts: &Facts) -> CheckResult {
+    let status = &facts.node.as_ref().map_err(Clone::clone)?.status;
+    let mut found = Vec::new();
+    if !status.ready {
+        found.push(Finding {
+            measured: format!("the node is not ready: {}", status.not_ready.join("; ")),
+            needed: "a node that is ready".to_owned(),
+            why: "load balancers that check readiness send it no traffic".to_owned(),
+            command: "tidegate status".to_owned(),
+            ..Finding::default()
+        });
+    }
+    for unserved in &status.unserved {
+        found.push(Finding {
+            measured: format!("{} has no available backend, {}", unserved.rule, unserved.why),
+            needed: "at least one available backend".to_owned(),
+            why: "its clients are rejected. This command shows each backend's last health \
+                 check result"
+                .to_owned(),
+            command: "tidegate backends".to_owned(),
+            ..Finding::default()
+        });
+    }
+    Ok(found)
+}
+
+pub(super) fn certificates(facts: &Facts) -> CheckResult {
+    let finding = |file: &str, trouble: &str, remedy: &str| Finding {
+        measured: format!("{file} {trouble}"),
+        needed: "at least two weeks of validity".to_owned(),
+        why: format!(
+            "TLS handshakes fail after it expires: {remedy}. This command shows its issuer"
+        ),
+        command: format!("openssl x509 -noout -issuer -subject -enddate -in {}", shell_quote(file)),
+        ..Finding::default()
+    };
+    if let Ok(node) = &facts.node {
+        let dated = node.status.certificates.iter().filter_map(|one| {
+            let trouble = one.trouble.as_ref()?;
+            Some(finding(&one.file, trouble, "replace the file with a renewed one"))
+        });
+        let errors = node.status.certificates_fault.iter().map(|fault| Finding {
+            measured: first_fault(fault, "the command below lists them"),
+            needed: "a valid certificate and key".to_owned(),
+            why: "the node keeps using the previous files, but cannot restart with the current \
+                 ones"
+                .to_owned(),
+            command: "tidegate status".to_owned(),
+            ..Finding::default()
+        });
+        return Ok(errors.chain(dated).collect());
+    }
+    match facts.configured() {
+        Some(file) => Ok(file
+            .expiring
+            .iter()
+            .map(|(path, trouble, remedy)| finding(&path.display().to_string(), trouble, remedy))
+            .collect()),
+        None => Err("no valid configuration".to_owned()),
+    }
+}

@@ -1,0 +1,178 @@
+//! Actions that an operator can run from `top`, and their confirmation prompts.
+
+use crate::admin::commands::CommandKind;
+use serde_json::{Value, json};
+
+/// An operator action. `Reload` applies to the queried node, and the others to the whole cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    Drain {
+        backend: String,
+        cut: bool,
+        force: bool,
+    },
+    Undrain {
+        backend: String,
+    },
+    /// The route is empty for the rule's own backends.
+    SetWeight {
+        rule: String,
+        route: String,
+        backend: String,
+        weight: String,
+        force: bool,
+    },
+    Ban {
+        client: String,
+        length: Option<String>,
+        cut: bool,
+    },
+    Unban {
+        client: String,
+    },
+    Reload,
+}
+
+/// A confirmation prompt.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Prompt {
+    pub(super) text: String,
+    /// The input so far, or `None` for a yes/no prompt.
+    pub(super) typed: Option<String>,
+    pub(super) action: Action,
+}
+
+impl Prompt {
+    pub(super) fn yes_or_no(text: String, action: Action) -> Prompt {
+        Prompt { text, typed: None, action }
+    }
+
+    pub(super) fn weight((rule, route): (&str, &str), backend: &str, weight: u32) -> Prompt {
+        let slash = if route.is_empty() { "" } else { "/" };
+        let text = format!(
+            "Set the weight of {backend} in {rule}{slash}{route} on every node. Weight 0 \
+             receives no new traffic."
+        );
+        let [rule, route, backend] = [rule, route, backend].map(str::to_owned);
+        let action =
+            Action::SetWeight { rule, route, backend, weight: String::new(), force: false };
+        Prompt { text, typed: Some(weight.to_string()), action }
+    }
+
+    /// Prompts for a ban, prefilled with `client` if the selected row has one.
+    pub(super) fn ban(client: Option<&str>) -> Prompt {
+        Prompt {
+            text: "Ban a client on every node. Enter ADDRESS [DURATION] [cut]. Without a \
+                 duration the ban is permanent, and `cut` also closes open connections."
+                .to_owned(),
+            typed: Some(client.map_or_else(String::new, |client| format!("{client} 10m"))),
+            action: Action::Ban { client: String::new(), length: None, cut: false },
+        }
+    }
+
+    /// Builds the second confirmation for an action that would leave the pools in `last_of` without
+    /// a backend.
+    pub(super) fn confirm_last_backend(action: Action, last_of: &[String]) -> Option<Prompt> {
+        let (backend, action) = match action {
+            Action::Drain { backend, cut, .. } => {
+                (backend.clone(), Action::Drain { backend, cut, force: true })
+            }
+            Action::SetWeight { rule, route, backend, weight, .. } => {
+                (backend.clone(), Action::SetWeight { rule, route, backend, weight, force: true })
+            }
+            _ => return None,
+        };
+        let text = format!(
+            "{backend} is the last available backend of {}: without it, clients will be \
+             rejected. Continue?",
+            last_of.join(", ")
+        );
+        Some(Prompt::yes_or_no(text, action))
+    }
+
+    /// The key hints shown below the prompt.
+    pub(super) fn keys(&self) -> &'static str {
+        match (&self.typed, &self.action) {
+            (Some(_), _) => "Enter: confirm   Esc: cancel",
+            (None, Action::Drain { .. }) => {
+                "y: yes   c: yes, and close its open connections   any other key: no"
+            }
+            (None, _) => "y: yes   any other key: no",
+        }
+    }
+
+    /// Completes the action with the typed input. Returns `None` if the input is empty.
+    pub(super) fn complete(self) -> Option<Action> {
+        let typed = self.typed.unwrap_or_default();
+        let mut words = typed.split_whitespace().map(str::to_owned);
+        let first = words.next()?;
+        match self.action {
+            Action::SetWeight { rule, route, backend, force, .. } => {
+                Some(Action::SetWeight { rule, route, backend, weight: first, force })
+            }
+            Action::Ban { .. } => {
+                let (cut, length): (Vec<_>, Vec<_>) = words.partition(|word| word == "cut");
+                let length = (!length.is_empty()).then(|| length.concat());
+                Some(Action::Ban { client: first, length, cut: !cut.is_empty() })
+            }
+            action => Some(action),
+        }
+    }
+}
+
+impl Action {
+    /// The admin command and its request body, or `None` for a reload.
+    pub(super) fn command(&self) -> Option<(CommandKind, Value)> {
+        Some(match self {
+            Action::Drain { backend, cut, force } => {
+                (CommandKind::Drain, json!({ "backend": backend, "cut": cut, "keep_last": !force }))
+            }
+            Action::Undrain { backend } => (CommandKind::Undrain, json!({ "backend": backend })),
+            Action::SetWeight { rule, route, backend, weight, force } => {
+                // Pass a non-numeric weight through, so that the node reports the error.
+                let weight = weight.parse::<u32>().map_or_else(|_| json!(weight), Value::from);
+                let body = json!({
+                    "rule": rule, "route": route, "backend": backend, "weight": weight, "keep_last": !force,
+                });
+                (CommandKind::SetWeight, body)
+            }
+            Action::Ban { client, length, cut } => {
+                (CommandKind::Ban, json!({ "client": client, "for": length, "cut": cut }))
+            }
+            Action::Unban { client } => (CommandKind::Unban, json!({ "client": client })),
+            Action::Reload => return None,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn typed(prompt: Prompt, text: &str) -> Option<String> {
+        let action = Prompt { typed: Some(text.to_owned()), ..prompt }.complete()?;
+        let (kind, body) = action.command().unwrap();
+        // Parse the body as the node does.
+        Some(match kind.read(body.to_string().as_bytes()) {
+            Ok(command) => format!("{command:?}"),
+            Err(error) => error.text().into_owned(),
+        })
+    }
+
+    #[test]
+    fn typed_input_becomes_a_valid_admin_command() {
+        let ban = |text| typed(Prompt::ban(None), text);
+        assert_eq!(ban("  "), None);
+        let integer = ban("203.0.113.7").unwrap();
+        assert!(integer.contains("203.0.113.7/32, length: None, cut: false"), "{integer}");
+        let short = ban("203.0.113.0/24 10m cut").unwrap();
+        assert!(short.contains("length: Some(600s), cut: true"), "{short}");
+        assert!(ban("somebody").unwrap().contains("neither an address"));
+
+        let weight = |text| typed(Prompt::weight(("web", "api"), "10.0.0.7:80", 1), text).unwrap();
+        let three = weight("3");
+        assert!(three.contains("weight: 3, keep_last: true"), "{three}");
+        assert!(three.contains(r#"rule: Some("web"), route: Some("api")"#), "{three}");
+        assert!(weight("much").contains("the body is not what"));
+    }
+}
