@@ -350,8 +350,8 @@ fn a_machine_without_authorities_is_pointed_out_where_they_would_be_asked() {
         check().env("SSL_CERT_FILE", "/nowhere").env_remove("SSL_CERT_DIR").output().unwrap();
     let said = text(&done.stdout);
     assert!(done.status.success(), "{said}");
-    assert!(said.contains("rules[0].backend_tls: this machine has no certificate auth"), "{said}");
-    assert!(said.contains("name one in `ca:`"), "{said}");
+    assert!(said.contains("rules[0].backend_tls: this host has no system CA"), "{said}");
+    assert!(said.contains("set `ca:`"), "{said}");
     assert!(said.contains("1 backend; TLS to the backends\n"), "{said}");
 }
 
@@ -487,7 +487,10 @@ fn certificates_are_made_and_never_overwritten_and_a_configuration_takes_them() 
     let check =
         run(&format!("check --config {}", file.display()), SocketAddr::from(([127, 0, 0, 1], 1)));
     let said = text(&check.stdout);
-    assert!(said.contains("TLS ends here (1 certificate, clients must show theirs)"), "{said}");
+    assert!(
+        said.contains("TLS termination (1 certificate, client certificate required)"),
+        "{said}"
+    );
     assert!(said.contains("0 warnings"), "{said}");
 
     let (code, said) = certs("--dir bare --clients 0");
@@ -609,7 +612,7 @@ fn without_a_file_the_way_to_one_is_said_and_that_one_is_good() {
     let (code, said, _) = typed("init --backend 127.0.0.1:1 --http", dir.path(), "");
     assert!(code == Some(0) && said.ends_with("start with it: tidegate run lb.yaml\n"), "{said}");
     let (code, said, _) = typed("-t", dir.path(), "");
-    assert!(code == Some(0) && said.contains("lb.yaml is good"), "{said}");
+    assert!(code == Some(0) && said.contains("lb.yaml is valid"), "{said}");
     let (code, _, error) = typed("init", dir.path(), "");
     assert!(code == Some(1) && error.contains("`--force` writes a new one"), "{error}");
     let (code, _, error) = typed("init a.yaml --keys b", dir.path(), "");
@@ -707,11 +710,11 @@ fn standard_input_is_a_configuration_whose_paths_begin_in_the_working_directory(
 rules: [{ listen: \"127.0.0.1:80\", backends: [\"app:80\"] }]\n";
     for words in ["check -", "check -c -", "-t -c -", "-t -f -"] {
         let (code, said, error) = typed(words, dir.path(), good);
-        assert!(code == Some(0) && said.contains("standard input is good"), "{said}{error}");
+        assert!(code == Some(0) && said.contains("standard input is valid"), "{said}{error}");
     }
     // As bash has `<(…)`.
     let (code, said, error) = typed("check /dev/stdin", dir.path(), good);
-    assert!(code == Some(0) && said.contains("/dev/stdin is good"), "{said}{error}");
+    assert!(code == Some(0) && said.contains("/dev/stdin is valid"), "{said}{error}");
     let (code, said, _) = typed("check -", dir.path(), "rules: 1\n");
     assert!(code == Some(1) && said.starts_with("standard input:1:8: rules"), "{said}");
 }

@@ -23,13 +23,15 @@ pub(super) fn empty_guard(
         return None;
     }
     let remedy = match kind {
-        Kind::AnyOf(keys, _) => format!("write `{}` in it", keys.join("` or `")),
-        Kind::List(_) | Kind::NonEmptyList(_) | Kind::OneOrMore(_) => "list something".to_owned(),
-        Kind::Section(_) => "write its keys".to_owned(),
-        _ => "write its value".to_owned(),
+        Kind::AnyOf(keys, _) => format!("add `{}`", keys.join("` or `")),
+        Kind::List(_) | Kind::NonEmptyList(_) | Kind::OneOrMore(_) => {
+            "add at least one item".to_owned()
+        }
+        Kind::Section(_) => "add its keys".to_owned(),
+        _ => "add a value".to_owned(),
     };
-    let what = format!("says nothing, and without it {}", guard.without);
-    Some(Problem::new(what, format!("{remedy}, or take it out if that is meant")))
+    let what = format!("is empty, and without it {}", guard.without);
+    Some(Problem::new(what, format!("{remedy}, or remove the key if that is intended")))
 }
 
 fn is_empty_value(kind: &Kind, value: &SpannedNode) -> bool {

@@ -23,23 +23,24 @@ pub(super) fn read(path: &Path, open: Open, room: &mut u64) -> Result<String, Fa
         // Of a link it is not this name that is missing.
         if let Ok(target) = path.read_link() {
             let what = format!("is a link to {}, which cannot be read: {error}", target.display());
-            return file_fault(what, "mend the link, or remove it");
+            return file_fault(what, "fix the link, or remove it");
         }
         let remedy = match error.kind() {
             io::ErrorKind::NotFound => {
-                "`tidegate init` writes one that runs at once, `--config` names another, and \
-                 `tidegate demo` shows a cluster that needs none"
+                "create one with `tidegate init`, select another with `--config`, or run \
+                 `tidegate demo`, which needs no file"
             }
             io::ErrorKind::PermissionDenied => {
-                "let the user that runs this read it, and search the directories above it"
+                "give this user read access to the file and search access to its parent \
+                 directories"
             }
-            _ => "write its path behind `--config`",
+            _ => "pass its path with `--config`",
         };
         file_fault(format!("cannot be read: {error}"), remedy)
     })?;
     *room = room
         .checked_sub(bytes.len() as u64)
-        .ok_or_else(|| file_fault("is larger than 16 MiB", "write a smaller file"))?;
+        .ok_or_else(|| file_fault("is larger than 16 MiB", "reduce the size of the file"))?;
     text::decode(bytes).map_err(|error| match error {
         TextError::Utf8(line) => {
             let fault = file_fault("is not UTF-8 text", "save the file as UTF-8");
@@ -55,7 +56,7 @@ pub(super) fn read(path: &Path, open: Open, room: &mut u64) -> Result<String, Fa
 /// The faults of all files that cannot be read.
 pub(super) fn read_dir(path: &Path, open: Open) -> Result<Texts, Vec<Fault>> {
     let files = files_in(path).map_err(|error| {
-        vec![file_fault(format!("cannot be read: {error}"), "write its path behind `--config`")]
+        vec![file_fault(format!("cannot be read: {error}"), "pass its path with `--config`")]
     })?;
     let (mut room, mut texts, mut faults) = (MAX_BYTES, Vec::new(), Vec::new());
     for file in &files {
@@ -90,8 +91,8 @@ pub(super) fn parse(texts: &Texts) -> Result<(SpannedNode, Vec<Arc<str>>), Vec<F
         return Err(faults);
     }
     let Some((first, _)) = sections.pairs.first() else {
-        let what = "is a directory without a configuration in a `*.yaml` file";
-        return Err(vec![file_fault(what, "write one with at least `rules:`")]);
+        let what = "is a directory without a `*.yaml` configuration file";
+        return Err(vec![file_fault(what, "add a file with at least `rules:`")]);
     };
     Ok((SpannedNode { position: first.position, value: Value::Map(sections.pairs) }, names))
 }
@@ -108,7 +109,7 @@ impl Sections {
     /// Adds those of one file: its rules to the others', everything else as the only one.
     fn add(&mut self, tree: SpannedNode, names: &[Arc<str>]) -> Result<(), Fault> {
         let Value::Map(pairs) = tree.value else {
-            return Err(yaml::fault(tree.position, "this is no key", "write `rules:`"));
+            return Err(yaml::fault(tree.position, "the file is not a mapping", "write `rules:`"));
         };
         for (key, value) in pairs {
             let name = match &key.value {
@@ -134,7 +135,7 @@ impl Sections {
                 Some(_) if name.starts_with("x_") => {}
                 Some((first, _)) => {
                     let first = &names[first.position.part];
-                    let what = format!("{} stands in {first} already", quote(&name));
+                    let what = format!("{} is already set in {first}", quote(&name));
                     return Err(yaml::fault(key.position, &what, "keep one of them"));
                 }
             }

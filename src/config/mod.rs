@@ -98,7 +98,7 @@ pub fn load(path: &Path) -> Result<Loaded, Faults> {
 /// As [`load`].
 pub fn reload(path: &Path) -> Result<Loaded, Faults> {
     load_with(path, |path| match path == Path::new(STANDARD_INPUT) {
-        true => Err(std::io::Error::other("it gave its text when the node started")),
+        true => Err(std::io::Error::other("it was already read at startup")),
         false => open(path),
     })
 }

@@ -27,8 +27,9 @@ pub(super) trait ConfigScalar: Sized {
         Self::parse(text).map_err(|problem| {
             match text.starts_with(['“', '”', '„', '‘', '’', '«']) {
                 true => {
-                    let what = "this stands in typographic quotes, which are letters to YAML";
-                    Problem::new(what, "write `\"` in place of each")
+                    let what = "the value is in typographic quotes, which YAML treats as \
+                                ordinary characters";
+                    Problem::new(what, "replace each with `\"`")
                 }
                 false => problem,
             }

@@ -185,9 +185,9 @@ static ACCESS_LOG: &[Key] =
 
 static ADMIN: &[Key] = &[
     key("listen", Text(any::<SocketAddr>)),
-    guard("token_file", PATH, "whoever reaches the admin listener may do everything"),
+    guard("token_file", PATH, "anyone who can reach the admin listener has full access"),
     key("health_endpoint", Text(any::<SocketAddr>)),
-    guard("tls", Section(ADMIN_TLS), "the token travels in plaintext"),
+    guard("tls", Section(ADMIN_TLS), "the token is sent in plaintext"),
     key("trusted_origins", List(&Text(origin))),
 ];
 
@@ -282,19 +282,19 @@ const BACKENDS: Kind = List(&Shorthand(BACKEND));
 const BACKEND_LIMIT_KEY: Key = guard(
     "backend_connection_limit",
     Shorthand(BACKEND_CONNECTION_LIMIT),
-    "no backend has a limit",
+    "backends have no connection limit",
 );
 const CIRCUIT_BREAKER_KEY: Key = guard(
     "circuit_breaker",
     Section(CIRCUIT_BREAKER),
-    "a backend that answers with errors keeps its share of the requests",
+    "a backend that returns errors keeps receiving requests",
 );
 const BACKEND_TLS_KEY: Key =
-    guard("backend_tls", Section(BACKEND_TLS), "backends are spoken to in plaintext");
+    guard("backend_tls", Section(BACKEND_TLS), "connections to backends are not encrypted");
 const AUTHORIZATION_KEY: Key = guard(
     "authorization",
     AnyOf(&["default", "rules"], AUTHORIZATION),
-    "everybody may use every backend",
+    "every client can use every backend",
 );
 
 static BACKEND: &[Key] = &[
@@ -303,7 +303,7 @@ static BACKEND: &[Key] = &[
     key("backup", Bool),
     guard("max_connections", COUNT, "this backend has no limit of its own"),
     key("server_name", Text(tls_name)),
-    guard("tls", Section(BACKEND_TLS), "this backend is spoken to as the rule's others are"),
+    guard("tls", Section(BACKEND_TLS), "this backend uses the rule's `backend_tls` setting"),
     later("zone"),
 ];
 
@@ -346,18 +346,18 @@ static OUTLIER: &[Key] =
 static CIRCUIT_BREAKER: &[Key] = &[
     key("failures", COUNT_OR_NONE),
     key("open_for", TIMEOUT),
-    guard("max_requests", COUNT, "any number of requests may be under way at once"),
+    guard("max_requests", COUNT, "concurrent requests are not limited"),
     key("error_rate", Ratio),
     key("min_requests", COUNT),
     key("max_latency", TIMEOUT),
 ];
 
 static BACKEND_CONNECTION_LIMIT: &[Key] =
-    &[required("limit", COUNT), SCOPE, guard("adaptive", Bool, "the limit stays where it is")];
+    &[required("limit", COUNT), SCOPE, guard("adaptive", Bool, "the limit is fixed")];
 
 /// The scope of connection caps and of bandwidth.
 const SCOPE: Key =
-    guard("scope", Words(&[Now("node"), Now("cluster")]), "each node counts for itself alone");
+    guard("scope", Words(&[Now("node"), Now("cluster")]), "the limit applies per node");
 
 /// Of a limit on backends, and of one on the requests of a route.
 static QUEUE: &[Key] = &[key("size", COUNT_OR_NONE), key("timeout", TIMEOUT)];
@@ -370,10 +370,10 @@ static CLUSTER: &[Key] = &[
     key("node_name", NAME),
     key("advertise_addr", Text(reachable)),
     key("label", NAME),
-    guard("state_dir", PATH, "bans do not outlive a restart of all nodes"),
+    guard("state_dir", PATH, "bans are lost when all nodes restart"),
     key("probe_all_below", Int(1, 4096)),
     key("traffic_cap", BYTES),
-    guard("keys_file", PATH, "gossip is plaintext, and whoever reaches the port can join"),
+    guard("keys_file", PATH, "gossip is plaintext, and anyone who can reach the port can join"),
     key("insecure", Bool),
     key("profile", Words(&[Now("lan"), Now("wan")])),
     key("accept_plaintext_until", Text(any::<Timestamp>)),

@@ -97,7 +97,7 @@ impl Checker {
             },
             Kind::Disabled => {
                 if !is_disabled(node) {
-                    return self.refuse(node, field, unsupported("", "take it out"));
+                    return self.refuse(node, field, unsupported("", "remove it"));
                 }
                 Some(Clean::Null)
             }
@@ -150,7 +150,7 @@ impl Checker {
                     let values = || texts.iter().try_for_each(|text| value(text));
                     name(key).and_then(|()| values()).and_then(|()| match twice {
                         true => Err(Problem::new(
-                            format!("{} is written twice", quote(key)),
+                            format!("{} appears twice", quote(key)),
                             "keep one of them",
                         )),
                         false => Ok((Clean::from(key.as_str()), one_or_more(&texts))),
@@ -158,10 +158,10 @@ impl Checker {
                 }
                 (_, Err(problem)) => Err(problem),
                 (Value::Scalar { text: key, .. }, _) => {
-                    let what = format!("{} has no text as its value", quote(key));
-                    Err(Problem::new(what, "write one behind it"))
+                    let what = format!("{} has no string value", quote(key));
+                    Err(Problem::new(what, "add a value"))
                 }
-                _ => Err(Problem::new("a name must be a text", "write `name: value`")),
+                _ => Err(Problem::new("a name must be a string", "write `name: value`")),
             };
             match checked {
                 Ok((key, value)) => {
@@ -203,12 +203,13 @@ impl Checker {
         let mut seen = HashSet::new();
         for (key_node, value) in pairs {
             let Value::Scalar { text: key, .. } = &key_node.value else {
-                let problem = Problem::new("a name must be a text", "write `name: value`");
+                let problem = Problem::new("a name must be a string", "write `name: value`");
                 self.refuse(key_node, field, problem);
                 continue;
             };
             let at = join(field, key);
-            let twice = || Problem::new(format!("{} is written twice", quote(key)), "keep one");
+            let twice =
+                || Problem::new(format!("{} appears twice", quote(key)), "keep one of them");
             let checked = name(key).and_then(|()| seen.insert(key).then_some(()).ok_or_else(twice));
             if let Err(problem) = checked {
                 self.refuse(key_node, &printable(&at), problem);
@@ -224,7 +225,7 @@ impl Checker {
 
     fn section(&mut self, keys: &'static [Key], node: &SpannedNode, field: &str) -> Option<Clean> {
         let Value::Map(pairs) = &node.value else {
-            let wanted = format!("keys and values; known here: {}", names(keys));
+            let wanted = format!("a mapping; valid keys: {}", names(keys));
             let problem = rate::text_alone(expected(&wanted, node), keys, node);
             return self.refuse(node, field, problem);
         };
@@ -236,7 +237,7 @@ impl Checker {
         let mut seen: HashMap<&str, u64> = HashMap::new();
         for (key_node, value) in pairs {
             let Value::Scalar { text: name, .. } = &key_node.value else {
-                let problem = Problem::new("a key must be a text", "write `key: value`");
+                let problem = Problem::new("a key must be a string", "write `key: value`");
                 self.refuse(key_node, field, problem);
                 continue;
             };
@@ -249,7 +250,7 @@ impl Checker {
             let name = known.map_or(name, |key| key.name);
             let at = join(field, name);
             if let Some(first) = seen.insert(name, key_node.position.line) {
-                let what = format!("{} is written twice, first in line {first}", quote(name));
+                let what = format!("{} is set twice, first on line {first}", quote(name));
                 self.refuse(key_node, &printable(&at), Problem::new(what, "keep one of them"));
                 continue;
             }
@@ -295,7 +296,7 @@ impl Checker {
             }
             match &key.presence {
                 Presence::Later => {
-                    self.refuse(key_node, &at, unsupported("", "take it out"));
+                    self.refuse(key_node, &at, unsupported("", "remove it"));
                 }
                 Presence::Guard(..) if empty => {}
                 // An empty value counts as left out; a required one is reported as missing below.
@@ -303,7 +304,7 @@ impl Checker {
                     seen.remove(name);
                 }
                 Presence::NoOp(Kind::Disabled) if !is_disabled(value) => {
-                    self.refuse(key_node, &at, unsupported("", "take it out"));
+                    self.refuse(key_node, &at, unsupported("", "remove it"));
                 }
                 // Version 0.1.0 reserved this key, and accepts anything next to `enabled: false`.
                 Presence::Optional(_) if key.name == "compression" && is_disabled(value) => {
@@ -318,7 +319,7 @@ impl Checker {
                     self.refuse(
                         key_node,
                         &at,
-                        Problem::new("the list is empty", "write at least one"),
+                        Problem::new("the list is empty", "add at least one item"),
                     );
                 }
                 Presence::Optional(kind)

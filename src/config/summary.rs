@@ -39,7 +39,7 @@ pub fn summary(loaded: &Loaded, file: &str) -> String {
     };
     let _ = write!(
         out,
-        "{file} is good: {}, {}, {cluster}, {} ({})",
+        "{file} is valid: {}, {}, {cluster}, {} ({})",
         quantity(plan.rules.len(), "rule"),
         quantity(listeners, "listener"),
         quantity(warnings.len(), "warning"),
@@ -65,27 +65,27 @@ fn features(rule: &RulePlan, rates: &WrittenRates) -> Vec<String> {
     let compression = rule.http.as_ref().and_then(|http| http.options.compression.as_ref());
     features.extend(compression.map(|plan| {
         let codings: Vec<_> = plan.codings.iter().map(|coding| coding.name()).collect();
-        format!("answers are compressed ({})", codings.join(", "))
+        format!("compression ({})", codings.join(", "))
     }));
     features.extend(rate_limits(rule, rates));
     if rule.proxy_from.is_some() {
-        features.push("PROXY headers are read".to_owned());
+        features.push("accepts PROXY headers".to_owned());
     }
     features.extend(rule.tls.as_ref().map(client_tls));
     features.extend(rule.authorization.as_ref().map(authorization_text));
     features.extend(backend_tls(rule));
     features.extend(rule.pool.send_proxy.map(|version| match version {
-        HeaderVersion::V1 => "PROXY headers are sent (v1)".to_owned(),
-        HeaderVersion::V2 => "PROXY headers are sent (v2)".to_owned(),
+        HeaderVersion::V1 => "sends PROXY headers (v1)".to_owned(),
+        HeaderVersion::V2 => "sends PROXY headers (v2)".to_owned(),
     }));
     features
 }
 
 fn sticky(plan: &StickyPlan) -> String {
     match plan {
-        StickyPlan::Client => "clients keep their backends by address".to_owned(),
-        StickyPlan::Header(name) => format!("clients keep their backends by {name}"),
-        StickyPlan::Cookie(_) => "clients keep their backends by cookie".to_owned(),
+        StickyPlan::Client => "sticky sessions by client address".to_owned(),
+        StickyPlan::Header(name) => format!("sticky sessions by {name}"),
+        StickyPlan::Cookie(_) => "sticky sessions by cookie".to_owned(),
     }
 }
 
@@ -119,20 +119,20 @@ fn rate_limit(limit: &LimitPlan, rates: &WrittenRates, what: &str, header: Optio
         (None, LimitKey::Identity) => "for each identity".to_owned(),
         (None, LimitKey::Rule) => "for all clients together".to_owned(),
     };
-    let shadow = if limit.shadow { " (only counted)" } else { "" };
+    let shadow = if limit.shadow { " (shadow mode)" } else { "" };
     format!("{what} rate limit {rate} ({detail}) {whose}{shadow}")
 }
 
 fn client_tls(tls: &TlsPlan) -> String {
     let (what, mut with) = match &tls.mode {
-        TlsMode::Passthrough => ("TLS passes through", Vec::new()),
+        TlsMode::Passthrough => ("TLS passthrough", Vec::new()),
         TlsMode::Terminate(plan) => {
             let mut with = vec![quantity(plan.certificates.len(), "certificate")];
             with.extend(plan.clients.as_ref().map(|clients| match clients.required {
-                true => "clients must show theirs".to_owned(),
-                false => "clients may show theirs".to_owned(),
+                true => "client certificate required".to_owned(),
+                false => "client certificate optional".to_owned(),
             }));
-            ("TLS ends here", with)
+            ("TLS termination", with)
         }
     };
     if !tls.routes.is_empty() {
@@ -146,7 +146,10 @@ fn authorization_text(authorization: &AuthorizationPlan) -> String {
         Permission::Allow => "allowed",
         Permission::Deny => "denied",
     };
-    format!("{} of authorization, the rest is {rest}", quantity(authorization.rules.len(), "rule"))
+    format!(
+        "{}, other clients are {rest}",
+        quantity(authorization.rules.len(), "authorization rule")
+    )
 }
 
 fn backend_tls(rule: &RulePlan) -> Option<String> {
@@ -159,8 +162,8 @@ fn backend_tls(rule: &RulePlan) -> Option<String> {
     };
     Some(match unchecked {
         0 => whom,
-        some if some == by_tls.len() => format!("{whom}, NOT CHECKED"),
-        some => format!("{whom}, {some} NOT CHECKED"),
+        some if some == by_tls.len() => format!("{whom}, NOT VERIFIED"),
+        some => format!("{whom}, {some} NOT VERIFIED"),
     })
 }
 

@@ -347,7 +347,7 @@ fn a_summary_counts_and_shows_its_warnings() {
     assert!(text.starts_with("warning: lb.yaml:5:5: rules[0].backend_queue: "), "{text}");
     assert!(text.contains("rule web: 127.0.0.1:8080 → 1 backend\n"), "{text}");
     assert!(
-        text.contains("lb.yaml is good: 1 rule, 1 listener, no cluster, 1 warning ("),
+        text.contains("lb.yaml is valid: 1 rule, 1 listener, no cluster, 1 warning ("),
         "{text}"
     );
 }
@@ -392,6 +392,6 @@ fn a_summary_says_what_a_limit_counts() {
     );
     assert_eq!(
         says("{ type: fixed_window, limit: 1, window: 1m, key: rule, shadow: true }"),
-        "connection rate limit 1 per minute (fixed window) for all clients together (only counted)"
+        "connection rate limit 1 per minute (fixed window) for all clients together (shadow mode)"
     );
 }

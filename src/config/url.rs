@@ -33,21 +33,22 @@ impl ConfigScalar for Url {
         const EXAMPLE: &str = "write a URL, for example `http://127.0.0.1:9091/verify`";
         let wrong =
             |why: &str, remedy: &str| Problem::new(format!("{} {why}", quote(text)), remedy);
-        let (scheme, rest) = text.split_once("://").ok_or_else(|| wrong("is no URL", EXAMPLE))?;
+        let (scheme, rest) =
+            text.split_once("://").ok_or_else(|| wrong("is not a URL", EXAMPLE))?;
         let (tls, port) = match &*scheme.to_ascii_lowercase() {
             "http" => (false, 80),
             "https" => (true, 443),
-            _ => return Err(wrong("has a scheme that is not asked by", "write `http` or `https`")),
+            _ => return Err(wrong("has an unsupported scheme", "write `http` or `https`")),
         };
         let (host, target) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
         if host.contains('@') {
             // Not quoted: faults go to the log.
-            let remedy = "take it out: whoever sees the URL sees it";
-            return Err(Problem::new("the URL has a password in it", remedy));
+            let remedy = "remove them; anyone who sees the URL could read them";
+            return Err(Problem::new("the URL contains credentials", remedy));
         }
         if target.contains('#') || !target.bytes().all(|byte| byte.is_ascii_graphic()) {
-            let remedy = "write `%23` for `#`, and other characters encoded as well";
-            return Err(wrong("has a part that no server is sent", remedy));
+            let remedy = "percent-encode them, for example `%23` for `#`";
+            return Err(wrong("contains characters that cannot be sent in a request", remedy));
         }
         let bare = host.ends_with(']') || !host.contains(':');
         let endpoint = match bare {

@@ -33,8 +33,8 @@ pub(super) fn read(path: &Path) -> Result<UserFile, Vec<Problem>> {
         });
         let mut told: Vec<_> = told.collect();
         if faults.len() > MOST_TOLD {
-            let what = format!("{}: {} lines are wrong", path.display(), faults.len());
-            told.push(Problem::new(what, "write the file by `htpasswd -B`"));
+            let what = format!("{}: {} lines are invalid", path.display(), faults.len());
+            told.push(Problem::new(what, "generate the file with `htpasswd -B`"));
         }
         told
     })?;

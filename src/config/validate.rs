@@ -81,10 +81,10 @@ impl Diagnostics<'_> {
     fn both_or_none(&mut self, at: &str, cert: bool, key: bool) -> bool {
         match (cert, key) {
             (true, false) => {
-                self.fault_unless_written(at, &["key"], "`cert` has no `key`", "add `key:`");
+                self.fault_unless_written(at, &["key"], "`cert` requires `key`", "add `key:`");
             }
             (false, true) => {
-                self.fault_unless_written(at, &["cert"], "`key` has no `cert`", "add `cert:`");
+                self.fault_unless_written(at, &["cert"], "`key` requires `cert`", "add `cert:`");
             }
             _ => {}
         }
@@ -134,8 +134,8 @@ pub(super) fn plan(file: &File, positions: &Positions, dir: &Path, copies: &Copi
     listeners::check(&rules, &ours, &mut diagnostics);
     let believes = |rule: &RulePlan| rule.proxy_from.is_some() || rule.http.is_some();
     if !trusted.is_empty() && !rules.iter().any(|(_, rule)| believes(rule)) {
-        let what = "nothing asks for it: no rule reads a PROXY header";
-        let remedy = "write `proxy_protocol: { accept: true }` in a rule, or take it out";
+        let what = "has no effect, because no rule uses HTTP or accepts PROXY headers";
+        let remedy = "write `proxy_protocol: { accept: true }` in a rule, or remove it";
         diagnostics.warn("trusted_proxies", what, remedy);
     }
     let plan = Plan {
@@ -194,7 +194,7 @@ fn access_log(
         Some(word) if is_word(word, "none") || boolean(word) == Some(false) => return None,
         Some(path) => AccessLogOutput::File(resolve(dir, Path::new(path))),
         None => {
-            let what = "is off, for it has no `output`";
+            let what = "is disabled, because it has no `output`";
             diagnostics.warn("access_log", what, "write `output: stdout` or a path");
             return None;
         }
@@ -223,14 +223,14 @@ fn admin(admin: &file::Admin, diagnostics: &mut Diagnostics<'_>) -> AdminPlan {
     // A refused value already has its fault.
     let written = admin.token_file.is_some() || diagnostics.positions.has("admin.token_file");
     if !written && !listen.ip().to_canonical().is_loopback() {
-        let what = format!("{listen} can be reached from elsewhere and has no token");
+        let what = format!("{listen} is reachable from other hosts, but no token is set");
         let remedy = format!("add `token_file:`, or listen on `127.0.0.1:{}`", listen.port());
         diagnostics.fault("admin.listen", what, remedy);
     }
     let tls = admin.tls.as_ref().and_then(|tls| admin_certificate(tls, diagnostics));
     let trusted_origins = values(&admin.trusted_origins);
     if !written && !trusted_origins.is_empty() {
-        let what = "whoever reaches the proxy could change everything";
+        let what = "without a token, anyone who can reach the proxy would have full access";
         diagnostics.fault("admin.trusted_origins", what, "add `token_file:`");
     }
     AdminPlan {
@@ -254,7 +254,7 @@ fn admin_certificate(
         return None;
     }
     let Some((cert, key)) = cert.zip(key) else {
-        diagnostics.fault(AT, "has no certificate to show", "add `cert:` and `key:`");
+        diagnostics.fault(AT, "has no certificate", "add `cert:` and `key:`");
         return None;
     };
     diagnostics.server_certificate(AT, cert, key, None)
@@ -273,12 +273,12 @@ fn token(path: &Path) -> Result<String, Problem> {
         let what = format!("{} is empty", path.display());
         return Err(Problem::new(
             what,
-            "put a secret into it, for example of `openssl rand -hex 32`",
+            "write a secret to it, for example the output of `openssl rand -hex 32`",
         ));
     }
     if !token.bytes().all(|b| b.is_ascii_graphic()) {
-        let what = format!("{} does not hold a token", path.display());
-        let remedy = "put one line of at most 4096 printable ASCII characters without spaces there";
+        let what = format!("{} does not contain a valid token", path.display());
+        let remedy = "write one line of at most 4096 printable ASCII characters without spaces";
         return Err(Problem::new(what, remedy));
     }
     Ok(token.to_owned())

@@ -44,8 +44,8 @@ fn filled(text: &str, left: &mut usize, environment: Environment<'_>) -> Result<
         filled.push_str(&found.before.replace("$${", "${"));
         let value = value(found.name, found.default, environment)?;
         *left = left.checked_sub(value.len()).ok_or_else(|| {
-            let what = "the variables of this file come to more than a file may hold";
-            Problem::new(what, "write shorter ones")
+            let what = "the expanded variables exceed the maximum file size";
+            Problem::new(what, "use shorter values")
         })?;
         filled.push_str(&value);
         rest = found.after;
@@ -112,7 +112,10 @@ fn value(
     environment: Environment<'_>,
 ) -> Result<String, Problem> {
     let value = environment(name).map(OsString::into_string).transpose().map_err(|_| {
-        Problem::new(format!("the variable `{name}` holds no UTF-8 text"), "set it to a text")
+        Problem::new(
+            format!("the variable `{name}` is not valid UTF-8"),
+            "set it to a UTF-8 string",
+        )
     })?;
     match (value, default) {
         (Some(value), _) if !value.is_empty() => Ok(value),
@@ -121,14 +124,17 @@ fn value(
         (None, None) => Err(Problem::new(
             format!("the variable `{name}` is not set"),
             match nginx_equivalent(name) {
-                Some("{query}") => "set it where tidegate starts; for the nginx variable, write \
-                                    `{query}` in a redirect or header value (it includes the `?`)"
+                Some("{query}") => "set it in tidegate's environment; for the nginx variable, \
+                                    write `{query}` in a redirect or header value (it includes \
+                                    the `?`)"
                     .to_owned(),
                 Some(ours) => format!(
-                    "set it where tidegate starts; for the nginx variable, write `{ours}` in a \
-                     redirect or header value"
+                    "set it in tidegate's environment; for the nginx variable, write `{ours}` \
+                     in a redirect or header value"
                 ),
-                None => format!("set it where tidegate starts, or write `${{{name}:-default}}`"),
+                None => {
+                    format!("set it in tidegate's environment, or write `${{{name}:-default}}`")
+                }
             },
         )),
     }
@@ -176,6 +182,6 @@ mod tests {
 
     #[test]
     fn no_file_grows_without_bound() {
-        assert!(of(&"${LONG}".repeat(5)).unwrap_err().contains("more than a file may hold"));
+        assert!(of(&"${LONG}".repeat(5)).unwrap_err().contains("exceed the maximum file size"));
     }
 }

@@ -139,8 +139,8 @@ impl Builder {
             }
             Event::Alias(anchor) => {
                 let Some((node, size)) = self.anchors.get(&anchor) else {
-                    let what = "the alias stands inside the value that it names";
-                    return Err(fault(position, what, "write the value out"));
+                    let what = "the alias refers to a value that contains it";
+                    return Err(fault(position, what, "replace the alias with a value"));
                 };
                 let (node, size) = (SpannedNode { position, ..node.clone() }, *size);
                 self.count(position, size)?;
@@ -154,8 +154,8 @@ impl Builder {
 
     fn open(&mut self, position: Position, anchor: usize, of: Items) -> Result<(), Fault> {
         if self.open.len() >= MAX_DEPTH {
-            let what = format!("values are nested deeper than {MAX_DEPTH}");
-            return Err(fault(position, &what, "look for a bracket or an indent too much"));
+            let what = format!("values are nested more than {MAX_DEPTH} levels deep");
+            return Err(fault(position, &what, "check for an extra bracket or extra indentation"));
         }
         self.count(position, 1)?;
         self.open.push(Open { position, anchor, since: self.values, of });
@@ -165,8 +165,9 @@ impl Builder {
     fn count(&mut self, position: Position, values: usize) -> Result<(), Fault> {
         self.values = self.values.saturating_add(values);
         if self.values > MAX_VALUES {
-            let what = format!("more than {MAX_VALUES} values, aliases written out");
-            return Err(fault(position, &what, "write a smaller file"));
+            let what =
+                format!("the file has more than {MAX_VALUES} values after expanding aliases");
+            return Err(fault(position, &what, "reduce the size of the file"));
         }
         Ok(())
     }
@@ -183,9 +184,9 @@ impl Builder {
                 // Behind a `---` at the end.
                 Some(_) if matches!(node.value, Value::Null) => {}
                 Some(_) => {
-                    let what = "the file holds a second document";
+                    let what = "the file contains a second document";
                     let position = self.document.unwrap_or(node.position);
-                    return Err(fault(position, what, "keep one; take the `---` out"));
+                    return Err(fault(position, what, "remove the `---` and merge the documents"));
                 }
             },
             Some(Items::List(items)) => items.push(node),
@@ -218,7 +219,7 @@ fn merged(pairs: Vec<Pair>) -> Result<Vec<Pair>, Fault> {
         };
         for source in sources {
             let Value::Map(more) = source.value else {
-                let what = "`<<` takes in the keys of another section, and this is none";
+                let what = "the value of `<<` must be a mapping or a list of mappings";
                 return Err(fault(key.position, what, "write `<<: *name`"));
             };
             pairs.extend(
@@ -231,7 +232,7 @@ fn merged(pairs: Vec<Pair>) -> Result<Vec<Pair>, Fault> {
 
 fn refuse_tag(position: Position, tagged: bool) -> Result<(), Fault> {
     if tagged {
-        return Err(fault(position, "a YAML tag (`!…`) has no meaning here", "take it out"));
+        return Err(fault(position, "YAML tags (`!…`) are not supported", "remove it"));
     }
     Ok(())
 }
@@ -243,18 +244,18 @@ fn syntax(error: &ScanError, text: &str) -> Fault {
     if let Some(fault) = conflict(text, position.line).or_else(|| odd_space(text, position.line)) {
         return fault;
     }
-    let what = format!("not YAML: {}", error.info());
+    let what = format!("invalid YAML: {}", error.info());
     let lines = text.lines().take(at.line()).skip(at.line().saturating_sub(2));
     let remedy = if let Some(address) = lines.filter_map(bare_ipv6).last() {
         &format!("write `\"{address}\"` in quotes")
     } else if error.info().contains("unprintable") {
-        "take the character out; `cat -v` shows it, and a file in UTF-16 is to be saved as UTF-8"
+        "remove the character (`cat -v` shows it), or convert the file from UTF-16 to UTF-8"
     } else if error.info().contains("tab") {
         "write spaces instead of the tab"
     } else if ["anchor", "unexpected character", "directive"].iter().any(|w| what.contains(w)) {
-        "put a value that begins with `*`, `&`, `%`, `@` or `!` into quotes"
+        "put quotes around a value that starts with `*`, `&`, `%`, `@` or `!`"
     } else {
-        "mend the indentation, quotes or brackets here or just above"
+        "fix the indentation, quotes or brackets on or just above this line"
     };
     fault(position, &what, remedy)
 }
@@ -264,8 +265,8 @@ fn conflict(text: &str, last: u64) -> Option<Fault> {
     let marks = ["<<<<<<< ", "=======", ">>>>>>> "];
     let found = |line: &str| marks.iter().any(|mark| line.starts_with(mark));
     let (line, _) = (1..=last).zip(text.lines()).find(|(_, line)| found(line))?;
-    let what = "a merge has left its conflict here";
-    let remedy = "keep what is right of it, and take the marks out";
+    let what = "unresolved merge conflict";
+    let remedy = "resolve the conflict and remove its markers";
     Some(fault(Position { part: 0, line, column: 1 }, what, remedy))
 }
 
@@ -280,7 +281,7 @@ fn odd_space(text: &str, last: u64) -> Option<Fault> {
         let places = [Some(indent), text.find(':').filter(|at| *at < behind_key).map(|at| at + 1)];
         let at = places.into_iter().flatten().find(|at| text[*at..].starts_with(odd))?;
         let column = text[..at].chars().count() as u64 + 1;
-        let what = "this is a no-break space or alike, which is no space to YAML";
+        let what = "YAML does not treat a no-break space or similar character as whitespace";
         Some(fault(Position { part: 0, line, column }, what, "write an ordinary space"))
     })
 }
@@ -371,7 +372,7 @@ mod tests {
         assert_eq!((fault.line, fault.column), (Some(2), Some(5)), "{fault:?}");
         let text = "a:\n  b: 1\n<<<<<<< HEAD\n  c: 2\n=======\n  c: 3\n>>>>>>> other\n";
         let fault = read(text).unwrap_err();
-        assert_eq!((fault.line, &*fault.what), (Some(3), "a merge has left its conflict here"));
+        assert_eq!((fault.line, &*fault.what), (Some(3), "unresolved merge conflict"));
         // As UTF-16 without its mark reads.
         let fault = read("a\0:\0 \x001\0").unwrap_err();
         assert!(fault.remedy.contains("UTF-8"), "{fault:?}");
@@ -403,9 +404,9 @@ mod tests {
             ("a: 1\n---\nb: 2\n", 2, "second document"),
             ("a: &x [*x]\n", 1, "alias"),
             ("a: !thing 5\n", 1, "tag"),
-            ("a:\n\t- 1\n", 2, "not YAML"),
-            ("a: [1\n", 2, "not YAML"),
-            ("a: *nobody\n", 1, "not YAML"),
+            ("a:\n\t- 1\n", 2, "invalid YAML"),
+            ("a: [1\n", 2, "invalid YAML"),
+            ("a: *nobody\n", 1, "invalid YAML"),
         ] {
             let fault = read(text).unwrap_err();
             assert_eq!(fault.line, Some(line), "{text:?}: {fault:?}");

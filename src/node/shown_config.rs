@@ -24,10 +24,13 @@ impl Node {
         let waiting = waiting_for_restart(&self.boot_plan, &plan);
         let waiting = match waiting.is_empty() {
             true => String::new(),
-            false => format!("# After a restart, as the file has it: {}\n", waiting.join(", ")),
+            false => {
+                format!("# These settings take effect after a restart: {}\n", waiting.join(", "))
+            }
         };
         let head = format!(
-            "# {} runs this: {}, loaded {}. In place of secrets stands (hidden …).\n",
+            "# Running configuration of {}: digest {}, loaded {}. Secrets are shown as (hidden \
+             …).\n",
             self.name,
             &plan.digest[..8.min(plan.digest.len())],
             self.reload_status.status().loaded_at

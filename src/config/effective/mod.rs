@@ -70,7 +70,7 @@ fn show_with(
             let known: Vec<&str> = plan.rules.iter().map(|rule| &*rule.name.0).collect();
             match schema_check::nearest(name, known.iter().copied()) {
                 Some(near) => format!("there is no rule `{name}`; did you mean `{near}`?"),
-                None => format!("there is no rule `{name}`; there are: {}", known.join(", ")),
+                None => format!("there is no rule `{name}`; the rules are: {}", known.join(", ")),
             }
         })?;
         root.keep_rule(at);

@@ -200,7 +200,7 @@ fn one_rule_is_a_configuration_by_itself() {
     let alone = parse(&yaml, "b.yaml", Path::new("")).unwrap().plan;
     assert_eq!((alone.rules.len(), &*alone.rules[0].name.0), (1, "b"));
     let unknown = show(&plan(text), &options("c"), &[]).unwrap_err();
-    assert_eq!(unknown, "there is no rule `c`; there are: a, b");
+    assert_eq!(unknown, "there is no rule `c`; the rules are: a, b");
 }
 
 #[test]

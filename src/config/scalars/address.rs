@@ -27,7 +27,7 @@ impl ConfigScalar for SocketAddr {
         if let Some(addr) = known {
             return Ok(addr.into());
         }
-        let what = format!("{} is not an address to listen on", quote(text));
+        let what = format!("{} is not a valid listen address", quote(text));
         let remedy = match (with_brackets(text), text.parse::<IpAddr>()) {
             (Some(address), _) => format!("write `{address}` in quotes"),
             (None, Ok(ip)) => format!("add a port: `{}`", SocketAddr::new(ip, 8080)),
@@ -57,7 +57,7 @@ impl ConfigScalar for Endpoint {
                 "write `host:port`, for example `10.0.0.1:8080`",
             ),
             EndpointError::BadPort(_) => {
-                Problem::new(format!("{} has no good port", quote(text)), port_wanted)
+                Problem::new(format!("{} has an invalid port", quote(text)), port_wanted)
             }
             EndpointError::BadHost(_) => Problem::new(
                 format!("{} has neither an IP address nor a DNS name", quote(text)),
@@ -65,13 +65,14 @@ impl ConfigScalar for Endpoint {
             ),
         })?;
         if endpoint.port == 0 {
-            let what = format!("{} has port 0, where nothing can be reached", quote(text));
+            let what = format!("{} has port 0, which cannot be connected to", quote(text));
             return Err(Problem::new(what, port_wanted));
         }
         if let Host::Ip(ip) = endpoint.host
             && ip.is_unspecified()
         {
-            let what = format!("{} is not an address that can be reached", quote(text));
+            let what =
+                format!("{} is a wildcard address, which cannot be connected to", quote(text));
             return Err(Problem::new(
                 what,
                 format!("write `127.0.0.1:{}` for this host", endpoint.port),
@@ -104,7 +105,7 @@ impl ConfigScalar for BackendAddress {
             "http" => (Some(false), Some(80)),
             "https" => (Some(true), Some(443)),
             _ => {
-                let what = format!("{} has a scheme that no backend speaks", quote(text));
+                let what = format!("{} has an unsupported scheme", quote(text));
                 // Keep the encryption that the scheme asks for.
                 let uses_tls = ["grpcs", "wss", "tls", "ssl"].iter().any(|s| is_word(scheme, s));
                 let prefix = if uses_tls { "https://" } else { "" };
@@ -113,9 +114,9 @@ impl ConfigScalar for BackendAddress {
             }
         };
         if let Some((address, _)) = rest.split_once(['/', '?', '#']) {
-            let what = format!("{} has a path, and clients' paths stay as they are", quote(text));
+            let what = format!("{} has a path, which a backend address cannot have", quote(text));
             let hint = backend_hint(&format!("{scheme}://{address}"));
-            let remedy = format!("{hint}; a route's `rewrite_prefix` changes paths");
+            let remedy = format!("{hint}; use `rewrite_prefix` to change request paths");
             return Err(Problem::new(what, remedy));
         }
         let bare = rest.ends_with(']') || !rest.contains(':');

@@ -79,9 +79,9 @@ impl ConfigScalar for RetryCause {
         let failures = statuses.filter(|(from, _)| *from >= 400);
         failures.map(|(from, to)| RetryCause::Statuses(from, to)).ok_or_else(|| {
             Problem::new(
-                format!("{} is no failure that a request can be sent again for", quote(text)),
-                "write `connect`, `refused`, a status from 400 on, for example `503` or `5xx`, or one \
-                 of gRPC, for example `unavailable`",
+                format!("{} is not a retry condition", quote(text)),
+                "write `connect`, `refused`, an HTTP status of 400 or above such as `503` or \
+                 `5xx`, or a gRPC status such as `unavailable`",
             )
         })
     }
@@ -113,8 +113,11 @@ impl ConfigScalar for RepeatedMethod {
                 Ok(RepeatedMethod::One(text.to_owned()))
             }
             _ => {
-                let what = format!("{} is no method", quote(text));
-                Err(Problem::new(what, "write `idempotent`, `all`, or methods as `[GET, POST]`"))
+                let what = format!("{} is not an HTTP method", quote(text));
+                Err(Problem::new(
+                    what,
+                    "write `idempotent`, `all`, or a list such as `[GET, POST]`",
+                ))
             }
         }
     }

@@ -8,12 +8,12 @@ impl ConfigScalar for Ratio {
     /// `20%`, `20`, or `0`.
     fn parse(text: &str) -> Result<Self, Problem> {
         let wrong = |what, remedy: &str| Problem::new(format!("{} {what}", quote(text)), remedy);
-        let example = "write a share from 0% to 100%, for example `20%`";
+        let example = "write a percentage from 0% to 100%, for example `20%`";
         let number = text.strip_suffix('%').map_or(text, str::trim_end);
         let plain = number.bytes().all(|b| b.is_ascii_digit() || b == b'.');
         let percent = match number.parse::<f32>() {
             Ok(percent) if plain => percent,
-            _ => return Err(wrong("is not a share", example)),
+            _ => return Err(wrong("is not a percentage", example)),
         };
         if !text.ends_with('%') && percent > 0.0 && percent <= 1.0 {
             let share = (percent * 1e5).round() / 1e3;
@@ -21,7 +21,7 @@ impl ConfigScalar for Ratio {
             return Err(wrong("may be a fraction or a percentage", &share));
         }
         if percent > 100.0 {
-            return Err(wrong("is more than a whole", example));
+            return Err(wrong("is more than 100%", example));
         }
         Ok(Ratio::percent(percent))
     }

@@ -29,7 +29,9 @@ impl ConfigScalar for Size {
             // The most that system calls take; sums of a few such sizes fit in a u64.
             .filter(|bytes| *bytes <= i64::MAX as u64)
             .map(Size)
-            .ok_or_else(|| Problem::new(format!("{} is too large", quote(text)), "write less"))
+            .ok_or_else(|| {
+                Problem::new(format!("{} is too large", quote(text)), "write a smaller value")
+            })
     }
 
     fn canonical(&self) -> String {

@@ -35,7 +35,10 @@ pub(in crate::config) fn duration_within(
         Problem::new(format!("{} {error}", quote(text)), hint)
     })?;
     if duration > max {
-        return Err(Problem::new(format!("{} is longer than a year", quote(text)), "write less"));
+        return Err(Problem::new(
+            format!("{} is longer than a year", quote(text)),
+            "write a smaller value",
+        ));
     }
     Ok(duration)
 }
@@ -67,7 +70,7 @@ impl ConfigScalar for Timestamp {
     /// RFC 3339, in UTC: `2026-12-01T00:00:00Z`.
     fn parse(text: &str) -> Result<Self, Problem> {
         of_rfc3339(text).map(Timestamp).ok_or_else(|| {
-            let what = format!("{} is not a time", quote(text));
+            let what = format!("{} is not a timestamp", quote(text));
             Problem::new(what, "write a time in UTC, for example `2026-12-01T00:00:00Z`")
         })
     }

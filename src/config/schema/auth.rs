@@ -13,13 +13,13 @@ static AUTH: &[Key] = &[
     guard("basic", PATH, NOBODY_ASKED),
     key("realm", Text(realm)),
     guard("forward", Text(any::<Url>), NOBODY_ASKED),
-    guard("tls", Section(BACKEND_TLS), "every authority that this machine knows is believed"),
+    guard("tls", Section(BACKEND_TLS), "every system CA is trusted"),
     key("timeout", TIMEOUT),
     key("backend_headers", OneOrMore(&Text(field_name))),
     key("client_headers", OneOrMore(&Text(field_name))),
     key("user_header", Text(field_name)),
     key("allow_preflight", Bool),
-    guard("hide_credentials", Bool, "backends get the passwords of clients"),
+    guard("hide_credentials", Bool, "backends receive the clients' passwords"),
 ];
 
-const NOBODY_ASKED: &str = "no client is asked who it is";
+const NOBODY_ASKED: &str = "clients are not authenticated";

@@ -70,7 +70,7 @@ const FORWARDED_HEADERS: Key = key("forwarded_headers", OneOrMore(&Text(forwarde
 
 pub(super) static ROUTE: &[Key] = &[
     key("name", Text(route_name)),
-    guard("match", AnyOf(MATCHES, MATCH), "every request is taken"),
+    guard("match", AnyOf(MATCHES, MATCH), "the route matches every request"),
     key("backends", BACKENDS),
     key("groups", List(&Section(GROUP))),
     key("redirect", Shorthand(REDIRECT)),
@@ -133,15 +133,15 @@ static RETRIES: &[Key] = &[
 const MATCHES: &[&str] = &["host", "path", "path_prefix", "path_regex", "method", "headers"];
 
 static MATCH: &[Key] = &[
-    guard("host", OneOrMore(&Text(host_pattern)), "requests for any host are taken"),
+    guard("host", OneOrMore(&Text(host_pattern)), "the route matches any host"),
     guard("path", OneOrMore(&Text(route_path)), ANY_PATH),
     guard("path_prefix", OneOrMore(&Text(route_path)), ANY_PATH),
     guard("path_regex", OneOrMore(&Verbatim(non_empty)), ANY_PATH),
-    guard("method", OneOrMore(&Text(method)), "requests of any method are taken"),
-    guard("headers", PairsOfMore(field_name, field_value), "requests with any fields are taken"),
+    guard("method", OneOrMore(&Text(method)), "the route matches any method"),
+    guard("headers", PairsOfMore(field_name, field_value), "the route matches any headers"),
 ];
 
-const ANY_PATH: &str = "requests for any path are taken";
+const ANY_PATH: &str = "the route matches any path";
 
 static GROUP: &[Key] = &[key("weight", Int(0, 65_535)), required("backends", BACKENDS)];
 

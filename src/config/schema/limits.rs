@@ -8,7 +8,7 @@ use super::parsers::{any, denied_network, field_name};
 use super::{BYTES, COUNT, Key, Kind, NETWORKS, QUEUE, SCOPE, TIMEOUT, Word, guard, key};
 
 pub(super) const RATE_LIMIT_KEY: Key =
-    guard("rate_limit", OneOrMore(&ONE_RATE_LIMIT), "nobody's rate is limited");
+    guard("rate_limit", OneOrMore(&ONE_RATE_LIMIT), "there is no rate limit");
 
 static ONE_RATE_LIMIT: Kind = Section(RATE_LIMIT);
 
@@ -22,7 +22,7 @@ pub(super) const BANDWIDTH_KEY: Key =
     guard("bandwidth_limit", AnyOf(&["client", "backend"], BANDWIDTH_LIMIT), NO_BANDWIDTH_LIMIT);
 
 pub(super) const ACCESS_KEY: Key =
-    guard("access", AnyOf(&["allow", "deny"], ACCESS), "everybody may connect");
+    guard("access", AnyOf(&["allow", "deny"], ACCESS), "every client can connect");
 
 static RATE_LIMIT: &[Key] = &[
     key("enabled", Bool),
@@ -54,16 +54,16 @@ static LIMIT_KEYS: &[Word] = &[
     Word::Prefix("header:", "\"header:NAME\"", field_name),
 ];
 
-const FULL_RATE: &str = "nodes that do not see each other give the whole rate each";
+const FULL_RATE: &str = "each side of a network partition allows the full rate";
 
 static CONNECTION_LIMIT: &[Key] = &[
-    guard("per_client", COUNT, "one client may take every place"),
+    guard("per_client", COUNT, "one client can use every connection slot"),
     guard("total", COUNT, NO_CONNECTION_LIMIT),
     key("queue", Section(QUEUE)),
     SCOPE,
 ];
 
-const NO_CONNECTION_LIMIT: &str = "any number may be connected at once";
+const NO_CONNECTION_LIMIT: &str = "concurrent connections are not limited";
 
 static BANDWIDTH_LIMIT: &[Key] = &[
     key("enabled", Bool),
@@ -79,9 +79,9 @@ static RATES: &[Key] = &[
     guard("download_per_sec", BYTES, NO_BANDWIDTH_LIMIT),
 ];
 
-const NO_BANDWIDTH_LIMIT: &str = "bandwidth has no limit";
+const NO_BANDWIDTH_LIMIT: &str = "bandwidth is not limited";
 
 static ACCESS: &[Key] = &[
-    guard("allow", NonEmptyList(&Text(any::<IpNet>)), "everybody may connect"),
-    guard("deny", List(&Text(denied_network)), "nobody is kept out"),
+    guard("allow", NonEmptyList(&Text(any::<IpNet>)), "every client can connect"),
+    guard("deny", List(&Text(denied_network)), "no client is blocked"),
 ];

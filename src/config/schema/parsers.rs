@@ -47,14 +47,17 @@ pub(super) fn interval(text: &str) -> Result<(), Problem> {
 pub(super) fn keepalive_time(text: &str) -> Result<(), Problem> {
     let range = Duration::from_secs(1)..=Duration::from_secs(32_767);
     if !range.contains(&read_duration(text, range.clone())?) {
-        let what = format!("{} is not a keepalive time", quote(text));
-        return Err(Problem::new(what, "write from `1s` to `9h`"));
+        let what = format!("{} is out of range for a keepalive time", quote(text));
+        return Err(Problem::new(what, "write a duration from `1s` to `9h`"));
     }
     Ok(())
 }
 
 pub(super) fn bytes(text: &str) -> Result<(), Problem> {
-    let zero = Problem::new("0 lets nothing pass", "write a size above 0, or remove the limit");
+    let zero = Problem::new(
+        "a limit of 0 would block all traffic",
+        "write a size above 0, or remove the limit",
+    );
     Size::read_within(text, 1..=u64::MAX, zero).map(drop)
 }
 
@@ -62,12 +65,12 @@ pub(super) fn name(text: &str) -> Result<(), Problem> {
     let fine = |c: char| !c.is_whitespace() && !c.is_control();
     // Spaces inside are for people; nothing else that would break tables, labels or log lines.
     if text.is_empty() || text.len() > 128 || !text.chars().all(|c| fine(c) || c == ' ') {
-        let what = format!("{} cannot be a name", quote(text));
+        let what = format!("{} is not a valid name", quote(text));
         return Err(Problem::new(what, "write 1 to 128 printable characters"));
     }
     if text.trim() != text {
-        let what = format!("{} begins or ends with a space", quote(text));
-        return Err(Problem::new(what, "take the space out"));
+        let what = format!("{} starts or ends with a space", quote(text));
+        return Err(Problem::new(what, "remove the space"));
     }
     Ok(())
 }
@@ -83,7 +86,7 @@ pub(super) fn host(text: &str) -> Result<(), Problem> {
 
 pub(super) fn non_empty(text: &str) -> Result<(), Problem> {
     if text.is_empty() {
-        return Err(Problem::new("the text is empty", "write a text, or leave the key out"));
+        return Err(Problem::new("the value is empty", "write a value, or remove the key"));
     }
     Ok(())
 }
@@ -97,7 +100,7 @@ pub(super) fn escaped(text: &str) -> Result<(), Problem> {
 /// The name of a user or of a database.
 pub(super) fn account_name(text: &str) -> Result<(), Problem> {
     if text.is_empty() || text.len() > 128 || text.chars().any(char::is_control) {
-        let what = format!("{} cannot be a name", quote(text));
+        let what = format!("{} is not a valid name", quote(text));
         return Err(Problem::new(what, "write 1 to 128 printable characters"));
     }
     Ok(())
@@ -106,10 +109,10 @@ pub(super) fn account_name(text: &str) -> Result<(), Problem> {
 /// A service of gRPC with its package.
 pub(super) fn grpc_service(text: &str) -> Result<(), Problem> {
     if text.is_empty() || text.len() > 255 || !text.bytes().all(|byte| byte.is_ascii_graphic()) {
-        let what = format!("{} is not the name of a service", quote(text));
+        let what = format!("{} is not a gRPC service name", quote(text));
         return Err(Problem::new(
             what,
-            "write it with its package, for example `my.Service`, or leave it out",
+            "write the full name, for example `my.Service`, or remove the key",
         ));
     }
     Ok(())
@@ -118,7 +121,7 @@ pub(super) fn grpc_service(text: &str) -> Result<(), Problem> {
 pub(in crate::config) fn path(text: &str) -> Result<(), Problem> {
     non_empty(text)?;
     if text.contains('\0') {
-        return Err(Problem::new("a path cannot hold a zero byte", "write a path"));
+        return Err(Problem::new("a path cannot contain a NUL byte", "write a path"));
     }
     Ok(())
 }
@@ -128,7 +131,7 @@ pub(super) fn request_path(text: &str) -> Result<(), Problem> {
         let what = format!("{} is not a request path", quote(text));
         return Err(Problem::new(
             what,
-            "write a path that begins with `/`, for example `/healthz`",
+            "write a path that starts with `/`, for example `/healthz`",
         ));
     }
     Ok(())
@@ -140,7 +143,7 @@ pub(super) fn origin(text: &str) -> Result<(), Problem> {
     let url = Url::read(text).map_err(|problem| Problem::new(problem.what, hint))?;
     if url.target != "/" {
         let scheme = if url.tls { "https" } else { "http" };
-        let what = format!("{} is more than an origin", quote(text));
+        let what = format!("{} is not an origin, because it has a path or query", quote(text));
         return Err(Problem::new(what, format!("write `{scheme}://{}`", url.host)));
     }
     Ok(())
@@ -151,7 +154,7 @@ pub(super) fn route_path(text: &str) -> Result<(), Problem> {
     if let Some(at) = text.find(['?', '#']) {
         // The hint repeats the path, so the path must be valid.
         route_path(&text[..at])?;
-        let what = format!("{} is more than a path", quote(text));
+        let what = format!("{} contains a query or fragment", quote(text));
         return Err(Problem::new(what, format!("write `{}`", &text[..at])));
     }
     // `/café` is compared as browsers send it.
@@ -162,8 +165,7 @@ pub(super) fn route_path(text: &str) -> Result<(), Problem> {
 pub(super) fn route_name(text: &str) -> Result<(), Problem> {
     name(text)?;
     if text.contains(['/', '#']) {
-        let what =
-            format!("{} cannot be a route's name, for it is known as `rule/route`", quote(text));
+        let what = format!("{} is not a valid route name", quote(text));
         return Err(Problem::new(what, "write it without `/` and `#`"));
     }
     Ok(())
@@ -182,7 +184,7 @@ pub(super) fn error_status(text: &str) -> Result<(), Problem> {
         return Ok(());
     }
     let statuses = REFUSALS.map(|status| status.to_string()).join(", ");
-    let what = format!("{} is no status of an answer that tidegate gives by itself", quote(text));
+    let what = format!("{} is not an error status that tidegate generates", quote(text));
     Err(Problem::new(what, format!("write `4xx`, `5xx`, or one of {statuses}")))
 }
 
@@ -194,11 +196,11 @@ fn is_token(text: &str) -> bool {
 
 pub(super) fn method(text: &str) -> Result<(), Problem> {
     if !is_token(text) {
-        let what = format!("{} is not a method", quote(text));
-        return Err(Problem::new(what, "write one, for example `GET`"));
+        let what = format!("{} is not an HTTP method", quote(text));
+        return Err(Problem::new(what, "write a method, for example `GET`"));
     }
     if text.bytes().any(|byte| byte.is_ascii_lowercase()) {
-        let what = format!("{} is no method: they are in upper case", quote(text));
+        let what = format!("{} is not an HTTP method, because methods are uppercase", quote(text));
         return Err(Problem::new(what, format!("write `{}`", text.to_ascii_uppercase())));
     }
     Ok(())
@@ -209,13 +211,13 @@ pub(super) fn refused_method(text: &str) -> Result<(), Problem> {
     // Case is checked last, so that its hint never suggests a method that is rejected here.
     let upper = text.to_ascii_uppercase();
     if upper == "CONNECT" {
-        let what = "`CONNECT` is never served: it asks for a tunnel to wherever the client names";
-        let remedy = "take it out; a rule with `protocol: tcp` carries it to a proxy that does";
+        let what = "`CONNECT` is not supported, because it would open a tunnel to any host";
+        let remedy = "remove it, or use a rule with `protocol: tcp` in front of a forward proxy";
         return Err(Problem::new(what, remedy));
     }
     if upper != "TRACE" {
-        let what = format!("{} is allowed without this, which is for TRACE", quote(text));
-        let remedy = "take it out; to serve some methods alone, write `match: { method: […] }`";
+        let what = format!("{} is always allowed, and this key only enables TRACE", quote(text));
+        let remedy = "remove it; to restrict methods, write `match: { method: […] }`";
         return Err(Problem::new(what, remedy));
     }
     method(text)
@@ -227,16 +229,16 @@ pub(super) fn forwarded_header(text: &str) -> Result<(), Problem> {
     if all.add(text) {
         return Ok(());
     }
-    let what = format!("{} is none of the headers that tell of a client", quote(text));
+    let what = format!("{} is not a supported forwarding header", quote(text));
     let remedy = "write X-Forwarded-For, -Proto, -Host or -Port, X-Real-IP, Forwarded or Via; \
-                  others go into `request_headers:`";
+                  set other headers with `request_headers:`";
     Err(Problem::new(what, remedy))
 }
 
 /// The name of a cookie, which gets a number behind it.
 pub(super) fn cookie_name(text: &str) -> Result<(), Problem> {
     if !is_token(text) || text.len() > 64 {
-        let what = format!("{} cannot be the name of a cookie", quote(text));
+        let what = format!("{} is not a valid cookie name", quote(text));
         return Err(Problem::new(what, "write up to 64 letters, digits, `-` and `_`"));
     }
     Ok(())
@@ -255,7 +257,7 @@ pub(super) fn cookie_domain(text: &str) -> Result<(), Problem> {
 pub(super) fn cookie_path(text: &str) -> Result<(), Problem> {
     request_path(text)?;
     if text.contains([';', ',']) {
-        let what = format!("{} would end within the cookie", quote(text));
+        let what = format!("{} is not a valid cookie path", quote(text));
         return Err(Problem::new(what, "write a path without `;` and `,`"));
     }
     Ok(())
@@ -264,8 +266,8 @@ pub(super) fn cookie_path(text: &str) -> Result<(), Problem> {
 /// The name of a header field.
 pub(super) fn field_name(text: &str) -> Result<(), Problem> {
     if !is_token(text) || text.len() > 256 {
-        let what = format!("{} is not the name of a header field", quote(text));
-        return Err(Problem::new(what, "write one, for example `X-Api-Key`"));
+        let what = format!("{} is not a valid header name", quote(text));
+        return Err(Problem::new(what, "write a name such as `X-Api-Key`"));
     }
     Ok(())
 }
@@ -274,8 +276,11 @@ pub(super) fn field_name(text: &str) -> Result<(), Problem> {
 pub(super) fn field_value(text: &str) -> Result<(), Problem> {
     // The text itself may be a secret, and faults go to the log.
     if let Some((at, c)) = text.chars().enumerate().find(|(_, c)| c.is_control() && *c != '\t') {
-        let what =
-            format!("character {} (`{}`) cannot be in a header field", at + 1, c.escape_debug());
+        let what = format!(
+            "character {} (`{}`) is not allowed in a header value",
+            at + 1,
+            c.escape_debug()
+        );
         return Err(Problem::new(what, "write one line without control characters"));
     }
     Ok(())
@@ -284,8 +289,8 @@ pub(super) fn field_value(text: &str) -> Result<(), Problem> {
 /// What a password is for, as browsers show it.
 pub(super) fn realm(text: &str) -> Result<(), Problem> {
     if text.is_empty() || !text.bytes().all(|byte| (b' '..=b'~').contains(&byte)) {
-        let what = format!("{} cannot be shown by every browser", quote(text));
-        return Err(Problem::new(what, "write some words in ASCII"));
+        let what = format!("{} is not a valid realm", quote(text));
+        return Err(Problem::new(what, "write printable ASCII characters"));
     }
     Ok(())
 }
@@ -298,8 +303,8 @@ pub(super) fn field_text(text: &str) -> Result<(), Problem> {
 
 /// The longest head: any request fits in the least, and a worker's buffer holds the most.
 pub(super) fn head_size(text: &str) -> Result<(), Problem> {
-    let what = format!("{} is no good bound for a head", quote(text));
-    let out_of_range = Problem::new(what, "write from `1KiB` to `44KiB`");
+    let what = format!("{} is out of range for the header size limit", quote(text));
+    let out_of_range = Problem::new(what, "write a size from `1KiB` to `44KiB`");
     Size::read_within(text, 1 << 10..=44 << 10, out_of_range).map(drop)
 }
 
@@ -323,15 +328,15 @@ pub(super) fn sni_pattern(text: &str) -> Result<(), Problem> {
     };
     let bare = text.trim_start_matches('[').trim_end_matches(']');
     if bare.parse::<IpAddr>().is_ok() {
-        return wrong("clients never ask for an address by name", "write a DNS name");
+        return wrong("SNI cannot contain an IP address", "write a DNS name");
     }
     let name = text.strip_prefix("*.").unwrap_or(text);
     if name.contains('*') {
-        let remedy = "write a name, or `*.example.com` for one label more";
-        return wrong("`*` only stands for the whole first label", remedy);
+        let remedy = "write a name, or a wildcard such as `*.example.com`";
+        return wrong("`*` must be the entire first label", remedy);
     }
     if !is_dns_name(name) {
-        return wrong("it is no DNS name", "write a name, for example `www.example.com`");
+        return wrong("it is not a DNS name", "write a name, for example `www.example.com`");
     }
     Ok(())
 }
@@ -366,16 +371,16 @@ pub(super) fn tls_version(text: &str) -> Result<(), Problem> {
     match text {
         "1.2" | "1.3" => Ok(()),
         "1.0" | "1.1" | "1" => {
-            let what = format!("TLS {text} is not spoken: it is broken, and so is SSL before it");
+            let what = format!("TLS {text} is insecure and not supported");
             Err(Problem::new(what, remedy))
         }
-        _ => Err(Problem::new(format!("{} is not a version of TLS", quote(text)), remedy)),
+        _ => Err(Problem::new(format!("{} is not a TLS version", quote(text)), remedy)),
     }
 }
 
 pub(super) fn application_protocol(text: &str) -> Result<(), Problem> {
     if text.is_empty() || text.len() > 255 {
-        let what = format!("{} is not a protocol's name", quote(text));
+        let what = format!("{} is not an ALPN protocol name", quote(text));
         return Err(Problem::new(what, "write 1 to 255 bytes, for example `http/1.1`"));
     }
     let several: Vec<&str> = text.split([',', ' ']).filter(|name| !name.is_empty()).collect();
@@ -383,7 +388,7 @@ pub(super) fn application_protocol(text: &str) -> Result<(), Problem> {
         return application_protocol("");
     }
     if several.len() != 1 {
-        let what = format!("{} is one protocol, which no client speaks", quote(text));
+        let what = format!("{} is read as one protocol name, which no client offers", quote(text));
         return Err(Problem::new(what, format!("write `[{}]`", several.join(", "))));
     }
     Ok(())
@@ -393,8 +398,11 @@ pub(super) fn application_protocol(text: &str) -> Result<(), Problem> {
 pub(super) fn denied_network(text: &str) -> Result<(), Problem> {
     let network = IpNet::read(text)?;
     if network.addr().is_unspecified() && network.prefix_len() == network.max_prefix_len() {
-        let what = format!("{} is nobody's address", quote(text));
-        return Err(Problem::new(what, format!("write `{}/0` for everybody", network.addr())));
+        let what = format!("{} matches no client", quote(text));
+        return Err(Problem::new(
+            what,
+            format!("write `{}/0` to deny all clients", network.addr()),
+        ));
     }
     Ok(())
 }

@@ -9,11 +9,11 @@ use super::{Key, PATH, TIMEOUT, Word, guard, guard_unless, key, required};
 use crate::base::Endpoint;
 
 pub(super) static PROXY_PROTOCOL: &[Key] = &[
-    guard("accept", Bool, "everybody may connect, and no PROXY header is read"),
+    guard("accept", Bool, "every client can connect, and no PROXY header is read"),
     guard(
         "send",
         Words(&[Now("none"), Now("v1"), Now("v2")]),
-        "backends take all clients for this node",
+        "backends see this node's address instead of the client's",
     ),
 ];
 
@@ -31,14 +31,14 @@ pub(super) static TLS: &[Key] = &[
         ("client_ca", None),
         NOT_ASKED,
     ),
-    guard("client_crl", PATH, "revoked certificates are good"),
-    guard("min_version", Text(tls_version), "clients may speak TLS 1.2"),
+    guard("client_crl", PATH, "revoked certificates are accepted"),
+    guard("min_version", Text(tls_version), "TLS 1.2 is allowed"),
     key("alpn", List(&Text(application_protocol))),
     key("handshake_timeout", TIMEOUT),
     key("routes", List(&Section(TLS_ROUTE))),
 ];
 
-const NOT_ASKED: &str = "no client is asked for a certificate";
+const NOT_ASKED: &str = "client certificates are not requested";
 
 static CERTIFICATE: &[Key] = &[
     key("server_name", Text(sni_pattern)),
@@ -48,8 +48,8 @@ static CERTIFICATE: &[Key] = &[
 ];
 
 static TLS_ROUTE: &[Key] = &[
-    guard("server_name", Text(sni_pattern), "clients are led there whatever name they ask for"),
-    guard("alpn", List(&Text(application_protocol)), "clients are led there whatever they speak"),
+    guard("server_name", Text(sni_pattern), "the route matches any server name"),
+    guard("alpn", List(&Text(application_protocol)), "the route matches any protocol"),
     required("backends", List(&Text(any::<Endpoint>))),
 ];
 
@@ -63,17 +63,17 @@ pub(super) static BACKEND_TLS: &[Key] = &[
     key("insecure_skip_verify", Bool),
 ];
 
-const ANY_AUTHORITY: &str = "every authority that this machine knows is believed";
+const ANY_AUTHORITY: &str = "every system CA is trusted";
 
 static PERMISSIONS: &[Word] = &[Now("allow"), Now("deny")];
 
 pub(super) static AUTHORIZATION: &[Key] = &[
-    guard("default", Words(PERMISSIONS), "whom no rule names may use every backend"),
+    guard("default", Words(PERMISSIONS), "clients that match no rule can use every backend"),
     guard_unless(
         "rules",
         List(&TextOr(short_permission, AUTHORIZATION_RULE)),
         ("default", Some("deny")),
-        "nobody is denied anything",
+        "no client is denied",
     ),
 ];
 
@@ -81,7 +81,7 @@ static AUTHORIZATION_RULE: &[Key] = &[
     required("identity", Text(identity)),
     required("action", Words(PERMISSIONS)),
     guard_unless("backend", Text(any::<Endpoint>), DENIES, "this allows every backend"),
-    guard_unless("route", Text(sni_pattern), DENIES, "this allows every way there"),
+    guard_unless("route", Text(sni_pattern), DENIES, "this allows every route"),
 ];
 
 /// A rule that denies more than was meant leaves nothing open.

@@ -48,20 +48,20 @@ pub(super) fn unknown(name: &str, field: &str, around: &[&'static [Key]]) -> Pro
         .map(|key| format!("`{}:`", key.name))
         .collect();
     if !deeper.is_empty() {
-        return Problem::new(what, format!("it belongs into {}", deeper.join(" or ")));
+        return Problem::new(what, format!("move it into {}", deeper.join(" or ")));
     }
     if outer.iter().any(|keys| known_in(keys)) {
-        return Problem::new(what, "it belongs further out: write it with less indentation");
+        return Problem::new(what, "it belongs to an outer section; reduce its indentation");
     }
     let section = field.rsplit('.').next().unwrap_or_default();
     let mut alike = outer.iter().flat_map(|keys| keys.iter()).filter(|key| key.name == section);
     if alike.any(|key| sections(&key.presence).any(known_in)) {
-        return Problem::new(what, format!("it belongs into the `{section}:` further out"));
+        return Problem::new(what, format!("move it into the outer `{section}:`"));
     }
     if let Some(near) = nearest(name, supported(keys)) {
         return Problem::new(what, format!("did you mean `{near}`?"));
     }
-    Problem::new(what, format!("known here: {}", names(keys)))
+    Problem::new(what, format!("valid keys: {}", names(keys)))
 }
 
 /// The keys of a section that do something, in a line.

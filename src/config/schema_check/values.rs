@@ -35,27 +35,27 @@ fn wanted(kind: &Kind) -> &'static str {
     match kind {
         Kind::Bool => "`true` or `false`",
         Kind::Int(..) | Kind::Rate => "a number",
-        Kind::Words(_) => "a word",
-        _ => "a text",
+        Kind::Words(_) => "a keyword",
+        _ => "a string",
     }
 }
 
 pub(super) fn expected(wanted: &str, node: &SpannedNode) -> Problem {
     let found = match &node.value {
-        Value::Null => "nothing".to_owned(),
+        Value::Null => "an empty value".to_owned(),
         Value::Scalar { text, .. } => quote(text),
         Value::List(_) => "a list".to_owned(),
-        Value::Map(_) => "keys and values".to_owned(),
+        Value::Map(_) => "a mapping".to_owned(),
         Value::Unfilled(problem) => return problem.clone(),
     };
     Problem::new(format!("found {found}"), format!("write {wanted}"))
 }
 
 fn int(text: &str, least: u64, most: u64) -> Result<u64, Problem> {
-    let bounds = || format!("write a whole number from {least} to {most}");
+    let bounds = || format!("write an integer from {least} to {most}");
     let digits = text.strip_prefix('-').unwrap_or(text);
     if digits.is_empty() || !digits.bytes().all(|b| b.is_ascii_digit()) {
-        return Err(Problem::new(format!("{} is not a whole number", quote(text)), bounds()));
+        return Err(Problem::new(format!("{} is not an integer", quote(text)), bounds()));
     }
     text.parse()
         .ok()
@@ -70,7 +70,7 @@ fn rate(text: &str) -> Result<f64, Problem> {
         // A rate of less than one a day is a mistake, and would come to absurd waits.
         Ok(rate) if number && (1e-5..=MOST).contains(&rate) => Ok(rate),
         Ok(0.0) if number => Err(Problem::new(
-            "a rate of 0 would refuse everybody",
+            "a rate of 0 would reject every client",
             "write a number above 0, or replace the key with `enabled: false` for no limit",
         )),
         _ => {
@@ -104,7 +104,7 @@ fn word(text: &str, words: &[Word]) -> Result<String, Problem> {
         Some(near) => format!("did you mean `{near}`? {}", one_of(words)),
         None => one_of(words),
     };
-    Err(Problem::new(format!("{} is not known here", quote(text)), remedy))
+    Err(Problem::new(format!("{} is not a valid value", quote(text)), remedy))
 }
 
 fn one_of(words: &[Word]) -> String {

@@ -54,12 +54,12 @@ fn a_breaker_is_on_where_it_is_written_and_a_route_may_have_another() {
 #[test]
 fn a_breaker_that_can_do_nothing_is_pointed_out() {
     let lone = warned("backends: [\"10.0.0.1:1\"], circuit_breaker: {}");
-    assert!(lone[0].contains("circuit_breaker: opens no circuit"), "{lone:?}");
+    assert!(lone[0].contains("circuit_breaker: can never open"), "{lone:?}");
     assert!(lone[0].contains("`outlier: { max_ejected: … }`"), "{lone:?}");
     for (keys, field) in [
-        ("failures: 0", "circuit_breaker: does nothing"),
-        ("min_requests: 5", "circuit_breaker.min_requests: has no use"),
-        ("failures: 0, max_requests: 5, open_for: 2s", "circuit_breaker.open_for: has no use"),
+        ("failures: 0", "circuit_breaker: has no effect"),
+        ("min_requests: 5", "circuit_breaker.min_requests: has no effect"),
+        ("failures: 0, max_requests: 5, open_for: 2s", "circuit_breaker.open_for: has no effect"),
     ] {
         let found = warned(&format!("{TWO}, circuit_breaker: {{ {keys} }}"));
         assert!(found.len() == 1 && found[0].contains(field), "{keys}: {found:?}");

@@ -77,7 +77,7 @@ fn what_a_check_lacks_or_does_not_use_is_said_with_a_remedy() {
         (r"expect: 'a\d'", ".expect", r"`\r`, `\n`"),
         ("type: http, send: a, expect: b", "", ""),
         ("type: tcp, user: u", ".user", "write `type: mysql`"),
-        ("type: mysql, user: u, password: p", ".password", "a user without a password"),
+        ("type: mysql, user: u, password: p", ".password", "an account without a password"),
         ("type: redis, database: d", ".database", "write `type: postgresql`"),
         ("type: http, service: a.B", ".service", "write `type: grpc`"),
         ("type: grpc, service: a B", ".service", "`my.Service`"),

@@ -16,5 +16,5 @@ fn disabled_http_sections_are_valid_on_a_tcp_rule() {
         let loaded = good(&rule(section));
         assert_eq!((&loaded.plan.digest, &loaded.warnings), (&digest, &Vec::new()), "{section}");
     }
-    assert!(reported(&rule("compression: {}"))[0].contains("a TCP rule does not read requests"));
+    assert!(reported(&rule("compression: {}"))[0].contains("not supported on a TCP rule"));
 }

@@ -59,7 +59,7 @@ fn every_fault_and_warning_names_its_file() {
     let faults = dir.load().unwrap_err();
     let places: Vec<_> = faults.lines().map(|line| line.split(": ").next().unwrap()).collect();
     assert_eq!(places, ["a.yaml:1:15", "b.yaml:3:30", "b.yaml:3:55", "c.yaml:2:5"], "{faults}");
-    assert!(faults.contains("first in line 3"), "{faults}");
+    assert!(faults.contains("first on line 3"), "{faults}");
 
     let dir = Dir::of(&[
         WEB,
@@ -81,10 +81,10 @@ fn what_there_may_be_one_of_stands_in_one_file() {
     let faults = twice.load().unwrap_err();
     let faults: Vec<_> = faults.lines().collect();
     assert_eq!(faults.len(), 3, "{faults:?}");
-    assert!(faults[0].starts_with("b.yaml:1:1: `log` stands in "), "{faults:?}");
+    assert!(faults[0].starts_with("b.yaml:1:1: `log` is already set in "), "{faults:?}");
     assert!(faults[1].starts_with("c.yaml:1:1: "), "{faults:?}");
     assert!(faults[2].starts_with("d.yaml:"), "{faults:?}");
 
     let empty = Dir::of(&[("lb.conf", log)]).load().unwrap_err();
-    assert!(empty.ends_with("write one with at least `rules:`"), "{empty}");
+    assert!(empty.ends_with("add a file with at least `rules:`"), "{empty}");
 }

@@ -41,26 +41,26 @@ cluster: { bind_addr: "9.9.9.9:9090", peers: ["n2"], advertise_addr: "0.0.0.0:90
 3 shutdown_timout: unknown key `shutdown_timout`
 4 log.level: `loud` is not a log level
 6 tcp.nodelay: found `maybe`
-7 tcp.backlog: `4k` is not a whole number
-10 rules[0].listen: `app:8080` is not an address to listen on
+7 tcp.backlog: `4k` is not an integer
+10 rules[0].listen: `app:8080` is not a valid listen address
 12 rules[0].backends[0]: `127.0.0.1` has no port
 13 rules[0].backends[1].weigth: unknown key `weigth`
 14 rules[0].backends[2].address: is missing
 14 rules[0].backends[2].7: unknown key `7`
-15 rules[0].balance: `fastest` is not known here
+15 rules[0].balance: `fastest` is not a valid value
 16 rules[0].connect_timeout: `5` has no unit
-18 rules[0].idle_timeout: `idle_timeout` is written twice, first in line 17
+18 rules[0].idle_timeout: `idle_timeout` is set twice, first on line 17
 19 rules[0].panic_threshold: `0.5` may be a fraction or a percentage
 20 rules[0].ratelimit: unknown key `ratelimit`
 21 rules[0].rate_limit: has no rate
 23 rules[0].access.allow[0]: `10.0.0.0/33` is not a network
 24 rules[0].bandwidth_limit.client.upload_per_sec: `10MB` may be a decimal or a binary size
-24 rules[0].bandwidth_limit.client.download_per_sec: 0 lets nothing pass
+24 rules[0].bandwidth_limit.client.download_per_sec: a limit of 0 would block all traffic
 25 rules[1].listen: the list is empty
 26 rules[1].backends: `5` has no port
 27 rules[2]: found `web`
 28 rules[3].name: `web` is already the name of rules[0]
-29 rules[3].listen[0]: 0.0.0.0:9900 of rule `web` is also where `admin.listen` (127.0.0.1:9900) listens
+29 rules[3].listen[0]: 0.0.0.0:9900 of rule `web` conflicts with `admin.listen` (127.0.0.1:9900)
 30 rules[3].backends: the list is empty
 31 cluster.bind_addr: 9.9.9.9 is a public address, and gossip without `keys_file` is plaintext
 31 cluster.peers[0]: `n2` has no port
@@ -97,9 +97,9 @@ fn the_most_similar_key_or_word_is_named() {
         assert!(remedy.contains(&format!("did you mean `{near}`")), "{text}: {remedy}");
     }
     let faults = bad(&rule("zzz: 1"));
-    assert!(faults.iter().next().unwrap().remedy.contains("known here: name, listen"));
+    assert!(faults.iter().next().unwrap().remedy.contains("valid keys: name, listen"));
     let faults = bad(&rule("connection_limit: 100"));
-    assert!(faults.iter().next().unwrap().remedy.contains("known here: per_client, total"));
+    assert!(faults.iter().next().unwrap().remedy.contains("valid keys: per_client, total"));
 }
 
 #[test]
@@ -185,7 +185,7 @@ fn a_conflict_with_the_push_pull_listener_names_both() {
     // UDP alone would not be in a rule's way.
     let found = reported(&cluster("bind_addr: \"0.0.0.0:9911\""));
     assert_eq!(found.len(), 1, "{found:?}");
-    let both = "9911 of rule `web` is also where `cluster.sync_addr` (0.0.0.0:9911) listens";
+    let both = "9911 of rule `web` conflicts with `cluster.sync_addr` (0.0.0.0:9911)";
     assert!(found[0].contains("rules[0].listen: ") && found[0].contains(both), "{found:?}");
     let found = reported(&cluster("sync_addr: \"0.0.0.0:9911\""));
     assert!(found.len() == 1 && found[0].contains(both), "{found:?}");
@@ -270,10 +270,10 @@ fn keys_allow_public_addresses_and_are_checked_where_they_are_named() {
 
     let warned = |text: &str| cluster(text).unwrap().warnings.remove(0).what;
     let past = "keys_file: k, accept_plaintext_until: 2020-01-01T00:00:00Z";
-    assert!(warned(past).contains("over"), "{}", warned(past));
+    assert!(warned(past).contains("has passed"), "{}", warned(past));
     let future = "keys_file: k, accept_plaintext_until: 2126-01-01T00:00:00Z";
     assert!(warned(future).contains("anyone"), "{}", warned(future));
-    assert!(warned("keys_file: k, insecure: true").contains("sealed"));
+    assert!(warned("keys_file: k, insecure: true").contains("encrypted"));
     let until = cluster(future).unwrap().plan.cluster.unwrap().plaintext_until;
     assert_eq!(until, Some(4_922_899_200_000));
     assert!(reported("accept_plaintext_until: 2126-01-01T00:00:00Z").contains("keys_file"));
@@ -320,9 +320,9 @@ fn a_key_without_a_value_counts_as_not_written() {
 fn a_syntax_fault_names_its_likely_cause() {
     for (text, line, remedy) in [
         ("rules:\n\t- name: x\n", 2, "spaces instead of the tab"),
-        ("rules: [{ listen: “127.0.0.1:80”, backends: [b:1] }]\n", 1, "`\"` in place of each"),
-        ("rules:\n  - listen: *:8080\n", 2, "into quotes"),
-        ("rules:\n  - name: @web\n", 2, "into quotes"),
+        ("rules: [{ listen: “127.0.0.1:80”, backends: [b:1] }]\n", 1, "replace each with `\""),
+        ("rules:\n  - listen: *:8080\n", 2, "put quotes around"),
+        ("rules:\n  - name: @web\n", 2, "put quotes around"),
         ("rules:\n- a\n b: 3\n", 3, "indentation"),
     ] {
         let faults = bad(text);

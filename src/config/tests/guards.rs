@@ -151,7 +151,7 @@ fn every_key_that_guards_something_needs_a_value() {
                 assert_eq!(reported.len(), 1, "{}: {reported:?}", place.field);
                 assert!(reported[0].what.contains(guard.without), "{reported:?}");
                 assert!(
-                    reported[0].remedy.contains("take it out if that is meant"),
+                    reported[0].remedy.contains("remove the key if that is intended"),
                     "{reported:?}"
                 );
                 assert_eq!(reported[0].line, Some(1));

@@ -134,8 +134,8 @@ fn the_designs_example_is_read_whole_and_only_what_is_not_served_or_contradicts_
     let faults = read_http(DESIGN, dir.path()).unwrap_err();
     let shown: Vec<_> = faults.iter().map(|f| format!("{}: {}", f.field, f.what)).collect();
     let expected = [
-        "routes[0].match.path_prefix: `path` says already which paths are taken",
-        "routes[0].respond: `backends` says already what the requests get",
+        "routes[0].match.path_prefix: cannot be combined with `path`",
+        "routes[0].respond: cannot be combined with `backends`",
     ];
     assert_eq!(shown, expected.map(|fault| format!("rules[0].{fault}")), "{faults}");
 

@@ -95,7 +95,7 @@ fn an_https_address_turns_tls_on_and_contradicts_nothing() {
     assert_eq!(backend(&with("https://app.internal", "backend_tls: {}")), tls);
     assert!(backend(&with("http://app.internal", "")).tls.is_none());
     let found = reported(&with("http://app.internal", "backend_tls: {}"));
-    assert!(found[0].contains("is spoken to by TLS"), "{found:?}");
+    assert!(found[0].contains("TLS is enabled for this backend"), "{found:?}");
     let found = reported(&with("http://app.internal/v1", ""));
     assert!(found[0].contains("has a path"), "{found:?}");
 }

@@ -137,12 +137,12 @@ fn each_fault_of_tls_is_reported_at_its_key() {
         ("", "no certificate", "{}"),
         ("", "tidegate certs", "{ certificates: [] }"),
         ("", "no certificate", "{ cert: , key: }"),
-        ("", "`cert` has no `key`; add `key:`", "{ cert: a.crt }"),
-        ("", "`cert` has no `key`", "{ cert: a.crt, key: }"),
-        ("", "`key` has no `cert`; add `cert:`", "{ key: a.key }"),
+        ("", "`cert` requires `key`; add `key:`", "{ cert: a.crt }"),
+        ("", "`cert` requires `key`", "{ cert: a.crt, key: }"),
+        ("", "`key` requires `cert`; add `cert:`", "{ key: a.key }"),
         (
             ".ocsp",
-            "about no certificate",
+            "requires `cert`",
             "{ ocsp: a.der, certificates: [{ cert: b.crt, key: b.key }] }",
         ),
         (".cert", "cannot be read", "{ cert: none.crt, key: a.key }"),
@@ -179,12 +179,12 @@ fn each_fault_of_tls_is_reported_at_its_key() {
             "{ cert: a.crt, key: a.key, client_auth: optional }",
         ),
         (".client_crl", "without `client_ca`", "{ cert: a.crt, key: a.key, client_crl: ca.crl }"),
-        (".min_version", "broken", "{ cert: a.crt, key: a.key, min_version: 1.1 }"),
-        (".min_version", "broken", "{ cert: a.crt, key: a.key, min_version: \"1.0\" }"),
-        (".min_version", "not a version of TLS", "{ cert: a.crt, key: a.key, min_version: 2 }"),
+        (".min_version", "insecure", "{ cert: a.crt, key: a.key, min_version: 1.1 }"),
+        (".min_version", "insecure", "{ cert: a.crt, key: a.key, min_version: \"1.0\" }"),
+        (".min_version", "not a TLS version", "{ cert: a.crt, key: a.key, min_version: 2 }"),
         (".alpn[1]", "1 to 255 bytes", "{ cert: a.crt, key: a.key, alpn: [h3, \"\"] }"),
         (".handshake_timeout", "too short", "{ cert: a.crt, key: a.key, handshake_timeout: 0 }"),
-        (".mode", "not known", "{ cert: a.crt, key: a.key, mode: through }"),
+        (".mode", "not a valid value", "{ cert: a.crt, key: a.key, mode: through }"),
     ] {
         let reported = dir.reported(&format!("tls: {tls}"));
         assert_eq!(reported.len(), 1, "{tls}: {reported:?}");
@@ -259,7 +259,7 @@ fn passthrough_says_of_each_key_that_it_decrypts_nothing() {
         let name = key.split(':').next().unwrap();
         assert_eq!(reported.len(), 1, "{reported:?}");
         assert!(reported[0].starts_with(&format!("rules[0].tls.{name}: ")), "{reported:?}");
-        assert!(reported[0].contains("decrypts nothing"), "{reported:?}");
+        assert!(reported[0].contains("not used with `mode: passthrough`"), "{reported:?}");
     }
     let twice = dir.warned("tls: { mode: passthrough }\nbackend_tls: { ca: ca.crt }");
     assert!(twice[0].contains("TLS within TLS"), "{twice:?}");
@@ -289,7 +289,7 @@ fn a_server_name_is_a_name_and_stands_once() {
     };
     let reported = dir.reported(&both("b"));
     assert!(reported[0].starts_with("rules[0].tls.certificates[1].server_name: "), "{reported:?}");
-    assert!(reported[0].contains("ECDSA key already, certificates[0]"), "{reported:?}");
+    assert!(reported[0].contains("ECDSA key in certificates[0]"), "{reported:?}");
     let names = &["a.example.com"];
     CertificateSpec { names, algorithm: OTHER_KIND, ..CertificateSpec::default() }
         .write(&dir.0.path().join("ed"));
@@ -300,7 +300,7 @@ fn a_server_name_is_a_name_and_stands_once() {
         route("db.internal"),
         route("DB.internal")
     ));
-    assert!(reported[0].contains("`db.internal` has a route already, routes[0]"), "{reported:?}");
+    assert!(reported[0].contains("`db.internal` is already matched by routes[0]"), "{reported:?}");
     let empty = "tls: { mode: passthrough, routes: [{ server_name: a.b, backends: [] }] }";
     assert!(dir.reported(empty)[0].contains("routes[0].backends: the list is empty"));
 }
@@ -322,20 +322,20 @@ fn a_route_is_for_a_name_or_a_protocol_and_each_pair_has_one() {
     assert_eq!(routes[0].alpn, [b"h2".to_vec(), b"http/1.1".to_vec()]);
     assert_eq!((routes[3].server_name.as_ref(), &routes[3].alpn), (None, &vec![b"h2".to_vec()]));
     for (written, at, what) in [
-        ("{ TO }", "routes[0]: ", "leads everybody there"),
-        ("{ alpn: [], TO }", "routes[0]: ", "leads everybody there"),
+        ("{ TO }", "routes[0]: ", "has no match condition"),
+        ("{ alpn: [], TO }", "routes[0]: ", "has no match condition"),
         (
             "{ alpn: [h2], TO }, { alpn: [h3, h2], TO }",
             "routes[1]: ",
-            "`h2` has a route already, routes[0]",
+            "`h2` is already matched by routes[0]",
         ),
         (
             "{ server_name: a.b, alpn: [h2], TO }, { server_name: A.b, alpn: [h2], TO }",
             "routes[1]: ",
-            "`a.b` with `h2` has a route already, routes[0]",
+            "`a.b` with `h2` is already matched by routes[0]",
         ),
-        ("{ alpn: [h2, h3, h2], TO }", "routes[0].alpn: ", "`h2` is written twice"),
-        ("{ alpn: [\"\"], TO }", "routes[0].alpn[0]: ", "is not a protocol's name"),
+        ("{ alpn: [h2, h3, h2], TO }", "routes[0].alpn: ", "`h2` appears twice"),
+        ("{ alpn: [\"\"], TO }", "routes[0].alpn[0]: ", "is not an ALPN protocol name"),
     ] {
         let reported = dir.reported(&passing(written));
         assert!(reported[0].starts_with(&format!("rules[0].tls.{at}")), "{written}: {reported:?}");
@@ -423,7 +423,7 @@ fn tls_towards_backends_has_one_trust_and_a_backend_may_have_its_own() {
             "{tls}: {reported:?}"
         );
     }
-    assert!(dir.reported("backend_tls: { ca: ca.crt, cert: a.crt }")[0].contains("has no `key`"));
+    assert!(dir.reported("backend_tls: { ca: ca.crt, cert: a.crt }")[0].contains("requires `key`"));
 
     let text = "rules:
   - listen: \"127.0.0.1:80\"
@@ -456,7 +456,7 @@ fn tls_towards_backends_has_one_trust_and_a_backend_may_have_its_own() {
     let idle = one("{ address: \"a:1\", server_name: a }").unwrap().warnings;
     assert_eq!(idle[0].field, "rules[0].backends[0].server_name");
     let twice = one("{ address: \"a:1\", server_name: a, tls: { ca: ca.crt, server_name: b } }");
-    assert!(twice.unwrap_err().to_string().contains("says it already"));
+    assert!(twice.unwrap_err().to_string().contains("conflicts with `tls.server_name`"));
     let off = one("{ address: \"a:1\", tls: { enabled: false } }").unwrap().plan.digest;
     assert_eq!(off, one("\"a:1\"").unwrap().plan.digest);
 }
@@ -542,20 +542,24 @@ fn a_rule_that_could_never_match_is_a_fault() {
     for (field, words, written) in [
         ("[0].identity", "CN=client.a", "{ identity: CN=client.a, action: deny }".to_owned()),
         ("[0].identity", "spaces or quotes", "{ identity: \"'a'\", action: deny }".to_owned()),
-        ("[0].identity", "the text is empty", "{ identity: \"\", action: deny }".to_owned()),
-        ("[0].identity", "`?` stands for", "{ identity: client.?, action: deny }".to_owned()),
+        ("[0].identity", "the value is empty", "{ identity: \"\", action: deny }".to_owned()),
+        (
+            "[0].identity",
+            "`?` is matched literally",
+            "{ identity: client.?, action: deny }".to_owned(),
+        ),
         ("[0]", "CN=client.a", "CN=client.a-deny-127.0.0.1:8081".to_owned()),
         ("[0]", "names nobody before its action", "\"client.a -deny-127.0.0.1:8081\"".to_owned()),
-        ("[0]", "can be reached", "a-deny-0.0.0.0:8081".to_owned()),
+        ("[0]", "wildcard address", "a-deny-0.0.0.0:8081".to_owned()),
         ("[0].route", "no route for x.test", format!("{{ {who}, route: x.test }}")),
         (
             "[0].backend",
-            "the route for db.test does not lead to 127.0.0.1:8081",
+            "the route for db.test does not include 127.0.0.1:8081",
             format!("{{ {who}, route: db.test, backend: \"127.0.0.1:8081\" }}"),
         ),
         (
             "[1]",
-            "`*-allow-127.0.0.1:8081` stands before it",
+            "the earlier rule `*-allow-127.0.0.1:8081`",
             "\"*-allow-127.0.0.1:8081\", a-deny-127.0.0.1:8081".to_owned(),
         ),
     ] {
@@ -588,12 +592,12 @@ fn what_needs_an_identity_needs_an_authority_for_clients() {
     let limit = "rate_limit: { requests_per_second: 5, key: identity }\n";
     let rights = "authorization: { default: deny }\n";
     for (field, more, words) in [
-        ("authorization", rights.to_owned(), "not asked for certificates"),
-        ("authorization", format!("{tls}{rights}"), "not asked for certificates"),
-        ("tls.client_ca", format!("tls: {{ {TLS}, client_ca: }}\n{rights}"), "is asked for"),
+        ("authorization", rights.to_owned(), "certificates are not requested"),
+        ("authorization", format!("{tls}{rights}"), "certificates are not requested"),
+        ("tls.client_ca", format!("tls: {{ {TLS}, client_ca: }}\n{rights}"), "are not requested"),
         ("authorization", format!("tls: {{ enabled: false, client_ca: ca.crt }}\n{rights}"), "not"),
         ("authorization", format!("tls: {{ mode: passthrough }}\n{rights}"), "passthrough"),
-        ("rate_limit.key", limit.to_owned(), "not asked"),
+        ("rate_limit.key", limit.to_owned(), "not requested"),
         ("rate_limit.key", format!("{tls}{limit}"), "add `client_ca:`"),
         (
             "rate_limit.key",
@@ -665,10 +669,10 @@ fn likely_mistakes_are_warnings_and_each_is_given_once() {
         ("tls.cert", "has expired on 20", shown("old")),
         ("tls.cert", "expires on 20", shown("ending")),
         ("tls.cert", "not good before 20", shown("early")),
-        ("tls.cert", "is for no server", shown("for-clients")),
-        ("backend_tls.cert", "is for no client", begun("for-servers")),
-        ("tls.key", "others than its owner may read", shown("open")),
-        ("tls.alpn", "a TCP backend must speak h2 itself", format!("tls: {{ {TLS}, alpn: [h2] }}")),
+        ("tls.cert", "excludes server authentication", shown("for-clients")),
+        ("backend_tls.cert", "excludes client authentication", begun("for-servers")),
+        ("tls.key", "is readable by other users", shown("open")),
+        ("tls.alpn", "must support HTTP/2", format!("tls: {{ {TLS}, alpn: [h2] }}")),
         (
             "tls.client_ca",
             "is believed all the same",
@@ -679,7 +683,7 @@ fn likely_mistakes_are_warnings_and_each_is_given_once() {
         ("tls.client_crl", "has expired on 2021-01-01, and holds on", crl("stale.crl")),
         (
             "tls.client_crl",
-            "has no list of `test`: whom it has signed is refused",
+            "contains no CRL from `test`, so all certificates of that CA are rejected",
             crl("strange.crl"),
         ),
         ("tls.ocsp", "is shown no more", format!("tls: {{ {TLS}, ocsp: over.der }}")),
@@ -697,22 +701,22 @@ fn likely_mistakes_are_warnings_and_each_is_given_once() {
         ),
         (
             "tls.certificates[0].cert",
-            "holds no DNS name",
+            "contains no DNS name",
             "tls: { certificates: [{ cert: nameless.crt, key: nameless.key }] }".to_owned(),
         ),
         (
             "backend_tls.insecure_skip_verify",
-            "whoever stands between reads and changes everything",
+            "can read and modify the traffic",
             "backend_tls: { insecure_skip_verify: true }".to_owned(),
         ),
         (
             "authorization",
-            "judged by `default` alone",
+            "match only `default`",
             format!("tls: {{ {TLS}, client_ca: ca.crt, client_auth: optional }}\n{rights}"),
         ),
         (
             "authorization",
-            "denies nobody: `default` allows",
+            "denies no client, because there is no deny rule",
             format!(
                 "tls: {{ {TLS}, client_ca: ca.crt }}\n\
                  authorization: {{ rules: [a-allow-127.0.0.1:8081] }}"
@@ -810,23 +814,23 @@ fn a_summary_shows_where_tls_ends_and_begins() {
         line.replace("rule web: 127.0.0.1:8080 → 1 backend", "")
     };
     assert_eq!(says(""), "");
-    assert_eq!(says(&format!("tls: {{ {TLS} }}")), "; TLS ends here (1 certificate)");
+    assert_eq!(says(&format!("tls: {{ {TLS} }}")), "; TLS termination (1 certificate)");
     assert_eq!(
         says(&format!(
             "tls: {{ {TLS}, client_ca: ca.crt, certificates: [{{ cert: b.crt, key: b.key }}] }}\n\
              authorization: {{ default: deny, rules: [\"a-allow-127.0.0.1:8081\"] }}\n\
              backend_tls: {{ insecure_skip_verify: true }}\nproxy_protocol: {{ send: v2 }}"
         )),
-        "; TLS ends here (2 certificates, clients must show theirs); 1 rule of authorization, the rest \
-         is denied; TLS to the backends, NOT CHECKED; PROXY headers are sent (v2)"
+        "; TLS termination (2 certificates, client certificate required); 1 authorization rule, other clients \
+         are denied; TLS to the backends, NOT VERIFIED; sends PROXY headers (v2)"
     );
     assert_eq!(
         says(
             "tls: { mode: passthrough, routes: [{ server_name: a.b, backends: [\"127.0.0.1:8081\"] }] }"
         ),
-        "; TLS passes through (1 route)"
+        "; TLS passthrough (1 route)"
     );
-    assert_eq!(says("tls: { mode: passthrough }"), "; TLS passes through");
+    assert_eq!(says("tls: { mode: passthrough }"), "; TLS passthrough");
 }
 
 #[test]

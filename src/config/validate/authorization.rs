@@ -32,14 +32,16 @@ pub(super) fn plan(
         if let Some(backend) = backend.as_ref().filter(|backend| !may_be_of(backend, own)) {
             // The backend may be added by command, so the rule may apply later.
             let what = format!("the rule has no backend {backend}");
-            diagnostics.warn(&here, what, "name one of its backends, or add this one");
+            diagnostics.warn(&here, what, "use one of the rule's backends, or add this backend");
         }
         if let Some(sign) = doubtful_sign(identity) {
             let at = format!("{here}.identity");
             let at = if diagnostics.positions.has(&at) { &at } else { &here };
-            let what =
-                format!("{identity:?} is hardly a name: `{sign}` stands for nothing else here");
-            let remedy = "write `*` for any characters";
+            let what = format!(
+                "{identity:?} is probably not the intended name, because `{sign}` is \
+                         matched literally"
+            );
+            let remedy = "write `*` to match any characters";
             match action {
                 // The clients that it means would be served.
                 file::Permission::Deny => diagnostics.fault(at, what, remedy),
@@ -58,8 +60,11 @@ pub(super) fn plan(
         if action == Permission::Deny
             && let Some(first) = rules.iter().filter(allows).find(|earlier| earlier.covers(&rule))
         {
-            let what = format!("denies nobody: `{}` stands before it and decides", first.text);
-            diagnostics.fault(&here, what, "put the rule that denies first");
+            let what = format!(
+                "has no effect, because the earlier rule `{}` allows the same access",
+                first.text
+            );
+            diagnostics.fault(&here, what, "put the deny rule first");
         }
         rules.push(rule);
     }
@@ -77,13 +82,13 @@ fn check_route(
     let named = |one: &&TlsRoute| one.server_name.as_deref() == Some(route);
     if !routes.iter().any(|one| named(&one)) {
         let what = format!("the rule has no route for {route}");
-        let remedy = "name the `server_name` of one of its `tls.routes`";
+        let remedy = "use the `server_name` of one of its `tls.routes`";
         diagnostics.fault(&format!("{here}.route"), what, remedy);
     } else if let Some(backend) = backend
         && !may_be_of(backend, routes.iter().filter(named).flat_map(|one| &one.backends))
     {
-        let what = format!("the route for {route} does not lead to {backend}");
-        diagnostics.fault(&format!("{here}.backend"), what, "name one of the route's backends");
+        let what = format!("the route for {route} does not include {backend}");
+        diagnostics.fault(&format!("{here}.backend"), what, "use one of the route's backends");
     }
 }
 
@@ -101,12 +106,13 @@ pub(super) fn require_identity(
     }
     let (what, remedy) = match &rule.tls {
         Some(tls) if tls.mode == Mode::Passthrough => (
-            "nobody has an identity here: `mode: passthrough` sees no client's certificate",
-            "write `mode: terminate` with a certificate and `client_ca:`, or take this out",
+            "requires a client identity, but `mode: passthrough` cannot read client \
+             certificates",
+            "write `mode: terminate` with a certificate and `client_ca:`, or remove this key",
         ),
         _ => (
-            "nobody has an identity here: clients are not asked for certificates",
-            "add `client_ca:` to the rule's `tls:`, or take this out",
+            "requires a client identity, but client certificates are not requested",
+            "add `client_ca:` to the rule's `tls:`, or remove this key",
         ),
     };
     diagnostics.fault(&context.field(key), what, remedy);
@@ -126,11 +132,11 @@ pub(super) fn check_default(
         return;
     }
     if !rules.any(denies) {
-        let what = "denies nobody: `default` allows whatever no rule speaks of";
+        let what = "denies no client, because there is no deny rule and `default` is `allow`";
         diagnostics.warn(&format!("{at}.authorization"), what, "write `default: deny`");
     } else if tls.client_auth == Some(ClientAuth::Optional) {
-        let what = "who shows no certificate is judged by `default` alone, which allows everything";
-        let remedy = "write `default: deny` with rules that allow, or `client_auth: required`";
+        let what = "clients without a certificate match only `default`, which allows everything";
+        let remedy = "write `default: deny` with allow rules, or `client_auth: required`";
         diagnostics.warn(&format!("{at}.authorization"), what, remedy);
     }
 }

@@ -38,8 +38,9 @@ pub(super) fn rule_tls(context: RuleContext<'_>, diagnostics: &mut Diagnostics<'
     let here = context.field("backend_tls");
     let plan = default_tls(written, &here, diagnostics);
     if rule.tls.as_ref().is_some_and(|tls| tls.mode == Mode::Passthrough) {
-        let what = "backends get TLS within TLS: `mode: passthrough` leaves the client's as it is";
-        diagnostics.warn(&here, what, "take it out, or write `mode: terminate`");
+        let what = "backends receive TLS within TLS, because `mode: passthrough` does not \
+                    decrypt the client's";
+        diagnostics.warn(&here, what, "remove it, or write `mode: terminate`");
     }
     plan
 }
@@ -76,18 +77,18 @@ pub(super) fn plans(
         };
         let here = format!("{list}[{i}]");
         if let Some(first) = first.insert(address.clone(), i) {
-            let what = format!("{address} is already backends[{first}]");
+            let what = format!("{address} duplicates backends[{first}]");
             diagnostics.fault(
                 &format!("{here}.address"),
                 what,
-                "keep one, with a `weight` for its share",
+                "keep one, and set its share with `weight`",
             );
         }
         let has_tls = backend.tls.as_ref().map_or(default.enabled, |tls| tls.enabled);
         if by_scheme.is_some_and(|by_scheme| by_scheme != has_tls) {
             let (what, scheme) = match has_tls {
-                true => ("says `http://`, and is spoken to by TLS", "https://"),
-                false => ("says `https://`, and its `tls` is switched off", "http://"),
+                true => ("uses `http://`, but TLS is enabled for this backend", "https://"),
+                false => ("uses `https://`, but TLS is disabled for this backend", "http://"),
             };
             diagnostics.fault(
                 &format!("{here}.address"),
@@ -111,8 +112,8 @@ pub(super) fn plans(
     if !plans.is_empty() && plans.iter().all(|backend| backend.weight == 0) {
         diagnostics.warn(
             list,
-            "every weight is 0: no backend takes any traffic",
-            "give one a weight",
+            "every weight is 0, so no backend receives traffic",
+            "set at least one weight above 0",
         );
     }
     plans
@@ -134,11 +135,11 @@ fn tls_of_backend(
     let Some(name) = &backend.server_name else { return plan };
     let field = format!("{here}.server_name");
     if !has {
-        let what = "has no use: this backend is not reached by TLS";
-        diagnostics.warn(&field, what, "add `backend_tls:` to the rule, or take it out");
+        let what = "has no effect, because this backend does not use TLS";
+        diagnostics.warn(&field, what, "add `backend_tls:` to the rule, or remove it");
     }
     if backend.tls.as_ref().is_some_and(|tls| tls.server_name.is_some()) {
-        let what = "`tls.server_name` of this backend says it already";
+        let what = "conflicts with `tls.server_name` of this backend";
         diagnostics.fault(&field, what, "keep one of them");
     }
     let server_name = Some(name.0.clone());

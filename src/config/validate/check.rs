@@ -27,8 +27,8 @@ pub(super) fn warn_of_mysql(pool: &PoolPlan, at: &str, diagnostics: &mut Diagnos
     let port = |backend: &BackendPlan| pool.check.port.unwrap_or(backend.address.port);
     let plain = pool.check.kind == Some(CheckKind::Tcp);
     if plain && pool.backends.iter().any(|backend| port(backend) == MYSQL_PORT) {
-        let what = "MySQL takes a check that only connects for an error of this node, and refuses the \
-                    node after `max_connect_errors` of them";
+        let what = "MySQL counts each TCP-only health check as a connection error, and blocks \
+                    this node after `max_connect_errors` of them";
         diagnostics.warn(at, what, "write `type: mysql` and a `user`, or `type: none`");
     }
 }
@@ -37,21 +37,22 @@ pub(super) fn warn_of_mysql(pool: &PoolPlan, at: &str, diagnostics: &mut Diagnos
 fn warn_of_unused(check: &HealthCheck, at: &str, diagnostics: &mut Diagnostics<'_>) {
     use CheckType::{Grpc, Http, Mysql, Postgresql, Redis, Tcp};
     if check.kind == CheckType::None && check.on_down == OnDown::Reset {
-        let what = "without checks no backend goes down";
-        diagnostics.warn(&format!("{at}.on_down"), what, "write another `type`, or take it out");
+        let what = "has no effect, because health checks are disabled";
+        diagnostics.warn(&format!("{at}.on_down"), what, "write another `type`, or remove it");
     }
-    let http = (&[Http][..], "an HTTP check", "write `type: http`, or take it out");
-    let host = (&[Http, Grpc][..], "an HTTP or gRPC check", "write `type: http`, or take it out");
-    let grpc = (&[Grpc][..], "a gRPC check", "write `type: grpc`, or take it out");
-    let tcp = (&[Tcp][..], "a TCP check", "write `type: tcp`, or take it out");
-    let login = "write `type: mysql`, `postgresql` or `redis`, or take it out";
-    let user = (&[Mysql, Postgresql, Redis][..], "the check of a database", login);
+    let http = (&[Http][..], "an HTTP check", "write `type: http`, or remove it");
+    let host = (&[Http, Grpc][..], "an HTTP or gRPC check", "write `type: http`, or remove it");
+    let grpc = (&[Grpc][..], "a gRPC check", "write `type: grpc`, or remove it");
+    let tcp = (&[Tcp][..], "a TCP check", "write `type: tcp`, or remove it");
+    let login = "write `type: mysql`, `postgresql` or `redis`, or remove it";
+    let user = (&[Mysql, Postgresql, Redis][..], "a database check", login);
     let database =
-        (&[Postgresql][..], "a PostgreSQL check", "write `type: postgresql`, or take it out");
+        (&[Postgresql][..], "a PostgreSQL check", "write `type: postgresql`, or remove it");
     let password = (
         &[Redis][..],
         "a Redis check",
-        "take it out: MySQL needs a user without a password, PostgreSQL no login at all",
+        "remove it; the MySQL check uses an account without a password, and the PostgreSQL \
+         check does not authenticate",
     );
     for (key, written, (types, by, remedy)) in [
         ("path", check.path.is_some(), http),
@@ -66,7 +67,7 @@ fn warn_of_unused(check: &HealthCheck, at: &str, diagnostics: &mut Diagnostics<'
         ("service", check.service.is_some(), grpc),
     ] {
         if written && !types.contains(&check.kind) {
-            diagnostics.warn(&format!("{at}.{key}"), format!("is only looked at by {by}"), remedy);
+            diagnostics.warn(&format!("{at}.{key}"), format!("is used only by {by}"), remedy);
         }
     }
 }
@@ -81,8 +82,12 @@ fn kind(check: &HealthCheck, at: &str, diagnostics: &mut Diagnostics<'_>) -> Opt
         CheckType::Tcp if check.send.is_none() && check.expect.is_none() => CheckKind::Tcp,
         CheckType::Tcp => {
             if check.expect.is_none() {
-                let remedy = "add `expect: '…'` with what a good answer holds";
-                diagnostics.fault(&format!("{at}.send"), "no answer would be looked at", remedy);
+                let remedy = "add `expect: '…'` with text that a healthy response contains";
+                diagnostics.fault(
+                    &format!("{at}.send"),
+                    "the response would not be checked",
+                    remedy,
+                );
             }
             CheckKind::Exchange { send: bytes(&check.send), expect: bytes(&check.expect) }
         }
@@ -103,10 +108,10 @@ fn kind(check: &HealthCheck, at: &str, diagnostics: &mut Diagnostics<'_>) -> Opt
         },
         CheckType::Mysql => {
             if check.user.is_none() {
-                let what = "a MySQL check has to log in, or the server blocks this node after \
+                let what = "a MySQL check must log in, or the server blocks this node after \
                             `max_connect_errors` checks";
-                let remedy = "write `user: tidegate`, and create that user without a password and \
-                              without rights: CREATE USER tidegate@'%'";
+                let remedy = "write `user: tidegate`, and create that user without a password \
+                              or privileges: CREATE USER tidegate@'%'";
                 diagnostics.fault(at, what, remedy);
             }
             CheckKind::Mysql { user: check.user.clone().unwrap_or_default() }
@@ -118,8 +123,8 @@ fn kind(check: &HealthCheck, at: &str, diagnostics: &mut Diagnostics<'_>) -> Opt
         }
         CheckType::Redis => {
             if check.user.is_some() && check.password.is_none() {
-                let remedy = "add `password`, or take the user out";
-                diagnostics.fault(&format!("{at}.user"), "it has no password", remedy);
+                let remedy = "add `password`, or remove `user`";
+                diagnostics.fault(&format!("{at}.user"), "requires a password", remedy);
             }
             CheckKind::Redis {
                 user: check.user.clone(),

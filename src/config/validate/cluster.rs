@@ -21,12 +21,12 @@ pub(super) fn plan(
     let keys = keys(cluster, dir, diagnostics);
     if has_keys(cluster, diagnostics) {
         if cluster.insecure {
-            let what = "gossip is sealed, so this asks for nothing";
-            diagnostics.warn("cluster.insecure", what, "take it out");
+            let what = "has no effect, because gossip is encrypted";
+            diagnostics.warn("cluster.insecure", what, "remove it");
         }
     } else if cluster.insecure {
-        let what = "gossip is plaintext, and this asks for it wherever it goes";
-        let remedy = format!("{SEAL_REMEDY}, or take this out where all addresses are private");
+        let what = "allows plaintext gossip on public networks";
+        let remedy = format!("{SEAL_REMEDY}, or remove this key if all addresses are private");
         diagnostics.warn("cluster.insecure", what, remedy);
     } else {
         require_private("cluster.bind_addr", bind.ip(), diagnostics);
@@ -46,7 +46,8 @@ pub(super) fn plan(
         && advertise.is_ipv6()
         && bind.is_ipv4()
     {
-        let what = format!("bind_addr {bind} is IPv4 and receives nothing from {advertise}");
+        let what =
+            format!("bind_addr {bind} is IPv4, so it cannot receive packets sent to {advertise}");
         diagnostics.fault(
             "cluster.advertise_addr",
             what,
@@ -75,7 +76,8 @@ pub(super) fn plan(
 }
 
 /// The remedy where gossip is plaintext.
-const SEAL_REMEDY: &str = "seal gossip (`tidegate keys generate` makes a file for `keys_file`)";
+const SEAL_REMEDY: &str =
+    "encrypt gossip (`tidegate keys generate` creates a file for `keys_file`)";
 
 /// Whether keys were written; refused ones already have their fault.
 fn has_keys(cluster: &file::Cluster, diagnostics: &Diagnostics<'_>) -> bool {
@@ -96,7 +98,7 @@ fn keys(cluster: &file::Cluster, dir: &Path, diagnostics: &mut Diagnostics<'_>) 
         }
     };
     if keys_file::open_to_others(&read) {
-        let what = format!("others than its owner may read {}", path.display());
+        let what = format!("{} is readable by other users", path.display());
         diagnostics.warn("cluster.keys_file", what, format!("chmod 600 {}", path.display()));
     }
     Some(Keys { file: path, ring })
@@ -106,17 +108,17 @@ fn plaintext_until(cluster: &file::Cluster, diagnostics: &mut Diagnostics<'_>) -
     const FIELD: &str = "cluster.accept_plaintext_until";
     let until = cluster.accept_plaintext_until.as_ref()?.0.0;
     if !has_keys(cluster, diagnostics) {
-        let what = "without `keys_file` the node receives nothing but plaintext";
-        diagnostics.fault(FIELD, what, "add `keys_file`, or take it out");
+        let what = "has no effect without `keys_file`, because all gossip is plaintext";
+        diagnostics.fault(FIELD, what, "add `keys_file`, or remove it");
     } else if until <= time::unix_ms() {
         diagnostics.warn(
             FIELD,
-            "that time is over: the node receives nothing from nodes without keys",
-            "take it out",
+            "the time has passed, so gossip from nodes without keys is dropped",
+            "remove it",
         );
     } else {
-        let what = "until then anyone who reaches the gossip port can join";
-        diagnostics.warn(FIELD, what, "take it out when all nodes have keys");
+        let what = "until this time, anyone who can reach the gossip port can join";
+        diagnostics.warn(FIELD, what, "remove it when all nodes have keys");
     }
     Some(until)
 }
@@ -126,7 +128,7 @@ fn require_private(field: &str, ip: IpAddr, diagnostics: &mut Diagnostics<'_>) {
     if is_public(ip) {
         let what = format!("{ip} is a public address, and gossip without `keys_file` is plaintext");
         let remedy = format!(
-            "{SEAL_REMEDY}, write a private address, or `insecure: true` if you accept that"
+            "{SEAL_REMEDY}, use a private address, or write `insecure: true` to accept the risk"
         );
         diagnostics.fault(field, what, remedy);
     }

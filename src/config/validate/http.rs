@@ -50,7 +50,7 @@ pub(super) fn plan(
     options.compression =
         compression::plan(rule.compression.as_ref(), &options, context, diagnostics);
     if rule.rewrite_prefix.is_some() && rule.strip_prefix.is_none() {
-        let what = "there is no prefix in whose place it could go";
+        let what = "there is no prefix to replace";
         diagnostics.fault(&context.field("rewrite_prefix"), what, "add `strip_prefix:`");
     }
     let request_headers =
@@ -88,8 +88,8 @@ pub(super) fn plan(
         }
         let limits = rule.rate_limit.iter().flatten().count() + route.rate_limits.len();
         if limits > MOST_REQUEST_LIMITS {
-            let what = format!("{limits} limits hold for one request, with those of the rule");
-            let remedy = format!("keep {MOST_REQUEST_LIMITS} at most");
+            let what = format!("{limits} rate limits apply to one request, including the rule's");
+            let remedy = format!("keep at most {MOST_REQUEST_LIMITS}");
             diagnostics.fault(&format!("{at}.rate_limit"), what, &remedy);
         }
         routes.push(route);
@@ -99,18 +99,18 @@ pub(super) fn plan(
         let other = written_as[behind];
         match part {
             None => {
-                let what = format!("routes[{other}] takes the same requests");
-                diagnostics.fault(&at, what, "keep one, with `groups:` if both have backends");
+                let what = format!("routes[{other}] matches the same requests");
+                diagnostics.fault(&at, what, "keep one, and use `groups:` if both have backends");
             }
             Some(part) => {
-                let what = format!("routes[{other}] takes those for {} already", quote(&part));
-                diagnostics.warn(&format!("{at}.match"), what, "take it out of one of them");
+                let what = format!("routes[{other}] already matches {}", quote(&part));
+                diagnostics.warn(&format!("{at}.match"), what, "remove it from one of the routes");
             }
         }
     }
     if matches.contains(&RouteMatch::default()) && !pool.backends.is_empty() {
-        let what = "get nothing: a route without `match` takes every request";
-        let remedy = "add a `match:` to it, or take these out";
+        let what = "receive no traffic, because a route without `match` matches every request";
+        let remedy = "add `match:` to that route, or remove these backends";
         diagnostics.warn(&context.field("backends"), what, remedy);
     }
     let of_routes = routes.iter().map(|route| &route.options);

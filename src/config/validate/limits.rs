@@ -61,7 +61,7 @@ fn rate(
 ) -> Option<LimitPlan> {
     let clustered = context.clustered;
     if limit.scope == Some(Scope::Cluster) && !clustered {
-        let what = "there is no cluster: the limit counts what this node admits";
+        let what = "no cluster is configured, so the limit applies to this node only";
         diagnostics.warn(&format!("{at}.scope"), what, "add a `cluster:` section");
     }
     if limit.action != file::Action::Delay {
@@ -69,11 +69,11 @@ fn rate(
             [("delay_queue", limit.delay_queue.is_some()), ("delay_max", limit.delay_max.is_some())]
         {
             if written {
-                let what = "is only looked at with `action: delay`";
+                let what = "is used only with `action: delay`";
                 diagnostics.warn(
                     &format!("{at}.{key}"),
                     what,
-                    "write `action: delay`, or take it out",
+                    "write `action: delay`, or remove it",
                 );
             }
         }
@@ -154,7 +154,7 @@ fn algorithm(
         return None;
     }
     if limit.connections_per_second.is_some() {
-        let what = "the rate is written twice, here and by `requests_per_second`";
+        let what = "cannot be combined with `requests_per_second`";
         diagnostics.fault(&of_connections, what, "keep one of them");
         return None;
     }
@@ -177,23 +177,23 @@ fn algorithm(
             return None;
         }
         (Some(_), None) => {
-            diagnostics.fault(&format!("{at}.limit"), "has no `window`", "add `window: 1s`");
+            diagnostics.fault(&format!("{at}.limit"), "requires `window`", "add `window: 1s`");
             return None;
         }
         (None, Some(_)) => {
-            diagnostics.fault(&format!("{at}.window"), "has no `limit`", "add `limit:`");
+            diagnostics.fault(&format!("{at}.window"), "requires `limit`", "add `limit:`");
             return None;
         }
         (None, None) => None,
     };
     match (limit.requests_per_second, window) {
         (Some(_), Some(_)) => {
-            let what = "the rate is written twice, here and by `limit` and `window`";
+            let what = "cannot be combined with `limit` and `window`";
             diagnostics.fault(&format!("{at}.{key}"), what, "keep one of them");
             None
         }
         (Some(_), None) if fixed => {
-            let what = "a fixed window counts by `limit` and `window`";
+            let what = "a fixed window requires `limit` and `window`";
             let remedy = "write `limit:` and `window: 1s` instead";
             diagnostics.fault(&format!("{at}.{key}"), what, remedy);
             None
@@ -203,7 +203,7 @@ fn algorithm(
             diagnostics.fault(
                 &format!("{at}.burst"),
                 what,
-                "take it out, or write `type: token_bucket`",
+                "remove it, or write `type: token_bucket`",
             );
             None
         }
@@ -240,7 +240,7 @@ pub(super) fn cluster_limit_id(
         return None;
     }
     if !context.clustered {
-        let what = "there is no cluster: the limit counts what this node lets in";
+        let what = "no cluster is configured, so the limit applies to this node only";
         diagnostics.warn(&context.field(&format!("{key}.scope")), what, "add a `cluster:` section");
         return None;
     }
@@ -270,8 +270,7 @@ pub(super) fn queue(
     };
     let total = context.field("connection_limit.total");
     if caps.total.is_none() && !diagnostics.positions.is_refused(&total) {
-        let what = "nobody will ever wait: there is no `total`, and a client over its own limit is \
-                    refused";
+        let what = "the queue is never used, because only requests over `total` are queued";
         diagnostics.fault(&context.field("connection_limit.queue"), what, "add `total:`");
     }
     CapQueuePlan { size: *size, timeout: timeout.0 }

@@ -17,7 +17,7 @@ pub(super) fn check(
 ) {
     for (i, (other, same)) in ours.iter().enumerate() {
         if let Some((one, address)) = ours[..i].iter().find(|(_, own)| overlap(*own, *same)) {
-            let what = format!("{same} is also where `{one}` ({address}) listens");
+            let what = format!("{same} conflicts with `{one}` ({address})");
             diagnostics.fault(other, what, "give one of them another port");
         }
     }
@@ -28,10 +28,8 @@ pub(super) fn check(
             check_overlap(*listen, rule, &at, &owners, diagnostics);
             if listen.port() != 0 {
                 for (key, own) in ours.iter().filter(|(_, own)| overlap(*own, *listen)) {
-                    let what = format!(
-                        "{listen} of rule `{}` is also where `{key}` ({own}) listens",
-                        rule.name
-                    );
+                    let what =
+                        format!("{listen} of rule `{}` conflicts with `{key}` ({own})", rule.name);
                     diagnostics.fault(&at, what, "give one of them another port");
                 }
                 check_loop(*listen, rule, *i, diagnostics);
@@ -91,10 +89,10 @@ fn check_overlap(
     for (other, other_at, owner) in owners.rivals(listen) {
         if *other == listen {
             let what = if std::ptr::eq(*owner, rule) {
-                format!("{listen} is written twice in rule `{}`", rule.name)
+                format!("{listen} appears twice in rule `{}`", rule.name)
             } else {
                 format!(
-                    "{listen} of rule `{}` is already listened on by rule `{}` ({other_at})",
+                    "{listen} of rule `{}` is already used by rule `{}` ({other_at})",
                     rule.name, owner.name
                 )
             };
@@ -105,8 +103,7 @@ fn check_overlap(
         let families = std::ptr::eq(*owner, rule) && other.is_ipv4() != listen.is_ipv4();
         if ListenAddr(*other).overlaps(ListenAddr(listen)) && !families {
             let what = format!(
-                "{listen} of rule `{}` and {other} of rule `{}` ({other_at}) cannot both be bound: \
-                 one covers the other",
+                "{listen} of rule `{}` overlaps {other} of rule `{}` ({other_at})",
                 rule.name, owner.name
             );
             diagnostics.fault(at, what, "give one of them another port");
@@ -126,14 +123,15 @@ fn check_loop(listen: SocketAddr, rule: &RulePlan, i: usize, diagnostics: &mut D
     for (b, backend) in rule.pool.backends.iter().enumerate() {
         let Some(address) = backend.address.literal() else { continue };
         if is_loop(listen, address) {
-            let what = format!("{address} is the rule's own listener {listen}: a loop");
+            let what =
+                format!("{address} is the rule's own listener {listen}, which would cause a loop");
             let at = match backend.routed {
                 true => {
                     route_to(&backend.address, rule, &format!("rules[{i}].tls.routes"), diagnostics)
                 }
                 false => format!("rules[{i}].backends[{b}].address"),
             };
-            diagnostics.fault(&at, what, "write the address of the server behind");
+            diagnostics.fault(&at, what, "write the address of the backend server");
         }
     }
 }

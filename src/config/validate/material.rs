@@ -48,8 +48,9 @@ impl Diagnostics<'_> {
     ) -> Option<Arc<Certificate>> {
         let certificate = self.certificate(at, cert, key, ocsp)?;
         if !certificate.facts.for_servers {
-            let what = "the certificate is for no server, by its extended key usage";
-            self.warn(&format!("{at}.cert"), what, "clients will refuse it: show one for servers");
+            let what =
+                "its extended key usage excludes server authentication, so clients will reject it";
+            self.warn(&format!("{at}.cert"), what, "use a server certificate");
         }
         Some(certificate)
     }
@@ -63,8 +64,9 @@ impl Diagnostics<'_> {
     ) -> Option<Arc<Certificate>> {
         let certificate = self.certificate(at, cert, key, None)?;
         if !certificate.facts.for_clients {
-            let what = "the certificate is for no client, by its extended key usage";
-            self.warn(&format!("{at}.cert"), what, "backends will refuse it: show one for clients");
+            let what =
+                "its extended key usage excludes client authentication, so backends will reject it";
+            self.warn(&format!("{at}.cert"), what, "use a client certificate");
         }
         Some(certificate)
     }
@@ -92,7 +94,7 @@ impl Diagnostics<'_> {
             }
         }
         if self.warned.insert(key.clone()) && open_to_others(key) {
-            let what = format!("others than its owner may read {}", key.display());
+            let what = format!("{} is readable by other users", key.display());
             self.warn(&format!("{at}.key"), what, format!("chmod 600 {}", key.display()));
         }
         Some(certificate)

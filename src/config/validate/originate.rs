@@ -38,7 +38,7 @@ pub(super) fn check_setup(
         None | Some(SetupError::NoSystemRoots) => {}
         Some(fault) => {
             let what = format!("TLS to {backend} cannot be set up: {fault}");
-            diagnostics.fault(at, what, "write a `server_name` that its certificate holds");
+            diagnostics.fault(at, what, "write a `server_name` that matches its certificate");
         }
     }
 }
@@ -55,7 +55,7 @@ fn trust(tls: &file::BackendTls, at: &str, diagnostics: &mut Diagnostics<'_>) ->
     if let [first, others @ ..] = &*written
         && let Some(other) = others.last()
     {
-        let what = format!("`{first}` says otherwise whom to believe");
+        let what = format!("cannot be combined with `{first}`");
         let remedy = "keep one of `ca`, `pinned_cert` and `insecure_skip_verify`";
         diagnostics.fault(&format!("{at}.{other}"), what, remedy);
         return None;
@@ -67,15 +67,15 @@ fn trust(tls: &file::BackendTls, at: &str, diagnostics: &mut Diagnostics<'_>) ->
         return diagnostics.roots(&format!("{at}.pinned_cert"), file).map(Trust::Pinned);
     }
     if tls.insecure_skip_verify {
-        let what = "the backend's certificate is not checked: whoever stands between reads and \
-                    changes everything";
-        let remedy = "name the authority in `ca:`, or the certificate itself in `pinned_cert:`";
+        let what = "the backend's certificate is not verified, so an attacker on the network \
+                    can read and modify the traffic";
+        let remedy = "set the CA in `ca:`, or the certificate itself in `pinned_cert:`";
         diagnostics.warn(&format!("{at}.insecure_skip_verify"), what, remedy);
         return Some(Trust::Anybody);
     }
     if diagnostics.system_roots() == 0 {
-        let what = "this machine has no certificate authorities, so no backend is believed";
-        diagnostics.warn(at, what, "name one in `ca:`, or install ca-certificates");
+        let what = "this host has no system CA certificates, so no backend can be verified";
+        diagnostics.warn(at, what, "set `ca:`, or install ca-certificates");
     }
     Some(Trust::System)
 }

@@ -32,7 +32,7 @@ pub(super) fn plan(
     if let Some(written) = &rule.backends {
         let list = context.field("backends");
         if written.is_empty() && routes.is_empty() && rule.routes.is_empty() {
-            diagnostics.fault(&list, "the list is empty", "write at least one");
+            diagnostics.fault(&list, "the list is empty", "add at least one item");
         }
         backends = backends::plans(written, tls, &list, diagnostics);
     }
@@ -140,7 +140,8 @@ impl Settings<'_> {
         if let Some(file::BackendConnectionLimit { limit, scope, adaptive }) = self.connection_limit
         {
             if *adaptive && *scope == Some(file::Scope::Cluster) {
-                let what = "each node finds its own limit, by what all of them ask of the backend";
+                let what =
+                    "an adaptive limit is computed per node, so it cannot have `scope: cluster`";
                 let remedy = "remove it, or write `scope: node`";
                 let field = context.field("backend_connection_limit.adaptive");
                 diagnostics.fault(&field, what, remedy);
@@ -188,7 +189,7 @@ pub(super) fn check_queue(
         || pool.backends.iter().any(|backend| backend.max_connections.is_some());
     // Without backends the queue is for those of routes.
     if pool.queue.size > 0 && !capped && !pool.backends.is_empty() {
-        let what = "nobody will ever wait: no backend has a limit of connections";
+        let what = "the queue is never used, because no backend has a connection limit";
         let remedy = "add `backend_connection_limit` or `max_connections`";
         diagnostics.warn(&context.field("backend_queue"), what, remedy);
     }
@@ -204,7 +205,8 @@ pub(super) fn check_calls(
         && pool.protocol == BackendProtocol::Http1
         && !pool.backends.is_empty()
     {
-        let what = "calls would fail where this check goes well: backends get requests by HTTP/1.1";
+        let what = "this check can pass while gRPC calls fail, because requests are forwarded \
+                    over HTTP/1.1";
         let remedy = "write `http: { backend_protocol: h2 }`";
         diagnostics.warn(&context.field("health_check.type"), what, remedy);
     }
@@ -219,7 +221,7 @@ pub(super) fn check_breaker(
     let Some(breaker) = pool.breaker else { return };
     let at = |key: &str| context.field(&format!("circuit_breaker.{key}"));
     if !breaker.opens() && breaker.max_requests.is_none() {
-        let what = "does nothing: no number and no share of failures opens a circuit";
+        let what = "has no effect, because neither `failures` nor `error_rate` can open a circuit";
         diagnostics.warn(
             &context.field("circuit_breaker"),
             what,
@@ -233,7 +235,7 @@ pub(super) fn check_breaker(
         ("open_for", breaker.opens()),
     ] {
         if !counts && diagnostics.positions.has(&at(key)) {
-            let what = "has no use: nothing that it belongs to opens a circuit";
+            let what = "has no effect without the setting that it refines";
             let remedy = if key == "min_requests" { "add `error_rate`" } else { "add `failures`" };
             diagnostics.warn(&at(key), what, remedy);
         }
@@ -243,11 +245,12 @@ pub(super) fn check_breaker(
     let taking = pool.backends.iter().filter(|backend| backend.weight > 0).count();
     if breaker.opens() && known && taking > 0 && most_out(&pool.outlier, taking) == 0 {
         let what = format!(
-            "opens no circuit: at most {:.0}% of the backends may be out at once, and of {taking} that is none",
+            "can never open, because at most {:.0}% of the backends can be ejected, which is 0 \
+             of {taking}",
             pool.outlier.max_ejected.fraction() * 100.0
         );
-        let remedy =
-            "raise `outlier: { max_ejected: … }`; with 100% all may be, and clients get a 503";
+        let remedy = "raise `outlier: { max_ejected: … }`; at 100%, every backend can be ejected and \
+             clients get 503";
         diagnostics.warn(&context.field("circuit_breaker"), what, remedy);
     }
 }

@@ -12,8 +12,8 @@ pub(super) fn check(context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>)
         return;
     }
     if context.rule.connection_limit.queue.is_some() {
-        let what = "the limit of a rule counts connections, and refuses those beyond it at once";
-        let remedy = "write it at a route, whose limit counts requests, or use `backend_queue`";
+        let what = "a rule's limit counts connections, which cannot be queued";
+        let remedy = "move it to a route, where the limit counts requests, or use `backend_queue`";
         diagnostics.fault(&context.field("connection_limit.queue"), what, remedy);
     }
     match context.rule.protocol {
@@ -55,20 +55,20 @@ fn check_tcp(rule: &file::Rule, context: RuleContext<'_>, diagnostics: &mut Diag
         written.push("rate_limit");
     }
     for key in written {
-        let what = "a TCP rule does not read requests, so it cannot do this";
-        diagnostics.fault(&context.field(key), what, "write `protocol: http`, or take it out");
+        let what = "is not supported on a TCP rule";
+        diagnostics.fault(&context.field(key), what, "write `protocol: http`, or remove it");
     }
 }
 
 /// Faults for what goes by the latency of answers, where nothing is known of answers.
 fn check_latency(rule: &file::Rule, context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>) {
-    let what = "a TCP rule does not read answers, so it does not know how long they take";
+    let what = "requires response latency, which a TCP rule does not measure";
     if rule.balance == Balance::PeakEwma {
         let remedy = "write `least_connections`, or `protocol: http`";
         diagnostics.fault(&context.field("balance"), what, remedy);
     }
     if rule.backend_connection_limit.as_ref().is_some_and(|limit| limit.adaptive) {
-        let remedy = "take it out for a fixed limit, or write `protocol: http`";
+        let remedy = "remove it for a fixed limit, or write `protocol: http`";
         diagnostics.fault(&context.field("backend_connection_limit.adaptive"), what, remedy);
     }
 }
@@ -76,12 +76,12 @@ fn check_latency(rule: &file::Rule, context: RuleContext<'_>, diagnostics: &mut 
 fn check_http(rule: &file::Rule, context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>) {
     let Some(tls) = &rule.tls else { return };
     if tls.mode == Mode::Passthrough {
-        let what = "an HTTP rule reads requests, and TLS that passes through cannot be read";
+        let what = "an HTTP rule must decrypt requests, so it cannot use TLS passthrough";
         let remedy = "write `mode: terminate` with a certificate, or `protocol: tcp`";
         diagnostics.fault(&context.field("tls.mode"), what, remedy);
     }
     if !tls.routes.is_empty() {
-        let what = "an HTTP rule chooses for each request, not for a connection";
+        let what = "an HTTP rule routes each request, not each connection";
         let remedy = "write `routes:` in the rule, with `match: { host: … }`";
         diagnostics.fault(&context.field("tls.routes"), what, remedy);
     }
@@ -89,8 +89,8 @@ fn check_http(rule: &file::Rule, context: RuleContext<'_>, diagnostics: &mut Dia
         let Some(other) = name.as_deref().filter(|name| !["h2", "http/1.1"].contains(name)) else {
             continue;
         };
-        let what = format!("{} is no protocol of an HTTP rule", quote(other));
+        let what = format!("{} is not supported on an HTTP rule", quote(other));
         let field = context.field(&format!("tls.alpn[{i}]"));
-        diagnostics.fault(&field, what, "write `alpn: [h2, http/1.1]`, or take it out");
+        diagnostics.fault(&field, what, "write `alpn: [h2, http/1.1]`, or remove it");
     }
 }

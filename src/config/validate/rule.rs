@@ -39,7 +39,7 @@ pub(super) fn plans(
             Some(first) if rule.name.is_none() && unnamed(*first) => {}
             Some(first) => {
                 let what = format!("{} is already the name of rules[{first}]", quote(&name.0));
-                diagnostics.fault(&format!("{at}.name"), what, "give each rule a name of its own");
+                diagnostics.fault(&format!("{at}.name"), what, "give each rule a unique name");
             }
             None => {
                 named.insert(name.clone(), i);
@@ -50,8 +50,8 @@ pub(super) fn plans(
             && (rule.rate_limit.iter().any(Option::is_some) || is_cluster_wide(rule))
             && rule.listen.iter().flatten().any(|listen| !listen.0.ip().is_unspecified())
         {
-            let what = "the rule has a limit and no name: nodes know a limit by its rule's name, \
-                        which is taken from the address";
+            let what = "the rule has a cluster-wide limit but no name; nodes match limits by \
+                        rule name, which defaults to the listen address";
             diagnostics.warn(&at, what, "give the rule the same `name:` on every node");
         }
         let context = RuleContext { rule, rule_at: &at, name: &name, at: &at, clustered };
@@ -146,7 +146,7 @@ fn warn_of_auto(
         .chain(routes)
         .map(|of| context.field(&format!("{of}http.backend_protocol")));
     if let Some(field) = fields.find(|field| diagnostics.positions.has(field)) {
-        let what = "backends choose by TLS, and none is reached by it: all get HTTP/1.1";
+        let what = "`auto` negotiates over TLS, but no backend uses TLS, so all receive HTTP/1.1";
         let remedy = "write `h2` or `h1`, or add `backend_tls:`";
         diagnostics.warn(&field, what, remedy);
     }
@@ -198,8 +198,8 @@ fn proxy_from(
     }
     // Refused items already have their fault.
     if trusted.is_empty() && !diagnostics.positions.has("trusted_proxies[0]") {
-        let what = "nobody's header is believed, so nobody could connect";
-        let remedy = "list the proxies in front in `trusted_proxies:`";
+        let what = "no proxy is trusted, so every connection would be rejected";
+        let remedy = "list the proxies' addresses in `trusted_proxies:`";
         diagnostics.fault(&format!("{at}.proxy_protocol.accept"), what, remedy);
     }
     Some(trusted.to_vec())

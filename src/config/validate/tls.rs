@@ -45,11 +45,11 @@ fn check_passthrough(tls: &file::Tls, at: &str, diagnostics: &mut Diagnostics<'_
         ("alpn", !tls.alpn.is_empty()),
     ] {
         if written {
-            let what = "`mode: passthrough` decrypts nothing, so this is the backend's own affair";
+            let what = "is not used with `mode: passthrough`, where the backend terminates TLS";
             diagnostics.fault(
                 &format!("{at}.{key}"),
                 what,
-                "take it out, or write `mode: terminate`",
+                "remove it, or write `mode: terminate`",
             );
         }
     }
@@ -72,8 +72,8 @@ fn terminate(
             alpn.push(b"http/1.0".to_vec());
         }
     } else if alpn.iter().any(|name| name == b"h2") {
-        let what = "clients are promised `h2`: a TCP backend must speak h2 itself";
-        diagnostics.warn(&format!("{at}.alpn"), what, "take `h2` out where backends do not");
+        let what = "`h2` is advertised to clients, so the TCP backends must support HTTP/2";
+        diagnostics.warn(&format!("{at}.alpn"), what, "remove `h2` if they do not");
     }
     let plan = TerminatePlan {
         certificates: certificates(tls, at, diagnostics),
@@ -88,7 +88,7 @@ fn terminate(
     // not.
     let tickets = Arc::new(TicketKeys::default()).ticketer(b"tried");
     if let Err(error) = Terminator::new(&plan, tickets) {
-        diagnostics.fault(at, error.to_string(), "mend the files that it names");
+        diagnostics.fault(at, error.to_string(), "fix the certificate files");
     }
     plan
 }
@@ -103,8 +103,8 @@ fn certificates(tls: &file::Tls, at: &str, diagnostics: &mut Diagnostics<'_>) ->
         served.extend(certificate.map(|certificate| ServedPlan { server_name: None, certificate }));
     }
     if tls.ocsp.is_some() && tls.cert.is_none() {
-        let what = "is about no certificate: `cert` is not written";
-        diagnostics.fault(&format!("{at}.ocsp"), what, "add `cert:` and `key:`, or take it out");
+        let what = "requires `cert`";
+        diagnostics.fault(&format!("{at}.ocsp"), what, "add `cert:` and `key:`, or remove it");
     }
     let mut named: HashMap<(String, &'static str), usize> = HashMap::new();
     for (i, written) in tls.certificates.iter().enumerate() {
@@ -129,7 +129,8 @@ fn certificates(tls: &file::Tls, at: &str, diagnostics: &mut Diagnostics<'_>) ->
                 let kind = certificate.key_kind();
                 if let Some(first) = named.insert((name.clone(), kind), i) {
                     let what = format!(
-                        "{} has a certificate with an {kind} key already, certificates[{first}]",
+                        "{} already has a certificate with an {kind} key in \
+                         certificates[{first}]",
                         quote(name)
                     );
                     diagnostics.fault(&format!("{here}.server_name"), what, "keep one of them");
@@ -137,7 +138,7 @@ fn certificates(tls: &file::Tls, at: &str, diagnostics: &mut Diagnostics<'_>) ->
                 check_server_name(&certificate, name, &here, diagnostics);
             }
             None if certificate.facts.identity.dns.is_empty() => {
-                let what = "the certificate holds no DNS name, so nobody can ask for it";
+                let what = "the certificate contains no DNS name, so SNI never selects it";
                 diagnostics.warn(&format!("{here}.cert"), what, "add `server_name:`");
             }
             None => {}
@@ -145,9 +146,9 @@ fn certificates(tls: &file::Tls, at: &str, diagnostics: &mut Diagnostics<'_>) ->
         served.push(ServedPlan { server_name, certificate });
     }
     if tls.cert.is_none() && tls.key.is_none() && tls.certificates.is_empty() {
-        let remedy =
-            "add `cert:` and `key:` (`tidegate certs` makes some to try), or `certificates:`";
-        diagnostics.fault(at, "has no certificate to show", remedy);
+        let remedy = "add `cert:` and `key:`, or `certificates:`; `tidegate certs` generates test \
+             certificates";
+        diagnostics.fault(at, "has no certificate", remedy);
     }
     served
 }
@@ -167,11 +168,15 @@ fn check_server_name(
     };
     if !names.iter().any(holds) {
         let what = if names.is_empty() {
-            format!("{} is not in the certificate, which holds no DNS name", quote(name))
+            format!("{} is not in the certificate, which contains no DNS name", quote(name))
         } else {
             format!("{} is not among the certificate's names: {}", quote(name), names.join(", "))
         };
-        diagnostics.warn(&format!("{here}.server_name"), what, "clients will refuse it");
+        diagnostics.warn(
+            &format!("{here}.server_name"),
+            what,
+            "use a certificate that includes this name, or clients will reject it",
+        );
     }
 }
 
@@ -184,8 +189,8 @@ fn clients(tls: &file::Tls, at: &str, diagnostics: &mut Diagnostics<'_>) -> Opti
             && tls.client_ca.is_none()
             && !diagnostics.positions.has(&format!("{at}.client_ca"))
         {
-            let what = "without `client_ca` no client's certificate can be judged";
-            diagnostics.fault(&format!("{at}.{key}"), what, "add `client_ca:`, or take it out");
+            let what = "has no effect without `client_ca`";
+            diagnostics.fault(&format!("{at}.{key}"), what, "add `client_ca:`, or remove it");
         }
     }
     let ca = diagnostics.authorities(&format!("{at}.client_ca"), tls.client_ca.as_deref()?);
@@ -194,8 +199,11 @@ fn clients(tls: &file::Tls, at: &str, diagnostics: &mut Diagnostics<'_>) -> Opti
     let crl = crl.and_then(|file| diagnostics.crl(&field, file));
     let ca = ca?;
     for name in crl.iter().flat_map(|crl| ca.without_list(crl)) {
-        let what = format!("has no list of {}: whom it has signed is refused", quote(name));
-        diagnostics.warn(&field, what, "append its revocation list, which may be empty");
+        let what = format!(
+            "contains no CRL from {}, so all certificates of that CA are rejected",
+            quote(name)
+        );
+        diagnostics.warn(&field, what, "append that CA's CRL, which may be empty");
     }
     Some(ClientsPlan { ca, required: tls.client_auth != Some(ClientAuth::Optional), crl })
 }
@@ -209,7 +217,7 @@ fn routes(tls: &file::Tls, at: &str, diagnostics: &mut Diagnostics<'_>) -> Vec<T
         let name = server_name.as_ref().map(|name| &*name.0);
         let protocols: Vec<_> = alpn.iter().flatten().map(String::as_str).collect();
         if name.is_none() && protocols.is_empty() {
-            let what = "leads everybody there, as the rule's own backends do";
+            let what = "has no match condition";
             let remedy = "add `server_name:` or `alpn:`, or list its backends in `backends`";
             diagnostics.fault_unless_written(&field, &["server_name", "alpn[0]"], what, remedy);
         }
@@ -217,22 +225,24 @@ fn routes(tls: &file::Tls, at: &str, diagnostics: &mut Diagnostics<'_>) -> Vec<T
         for protocol in protocols.iter().copied().map(Some).chain(every) {
             let Some(first) = first.insert((name, protocol), i) else { continue };
             if let Some(protocol) = protocol.filter(|_| first == i) {
-                let what = format!("{} is written twice", quote(protocol));
-                diagnostics.fault(&format!("{field}.alpn"), what, "take one of them out");
+                let what = format!("{} appears twice", quote(protocol));
+                diagnostics.fault(&format!("{field}.alpn"), what, "remove one of them");
             } else {
                 let whom: Vec<_> = name.into_iter().chain(protocol).map(quote).collect();
-                let what = format!("{} has a route already, routes[{first}]", whom.join(" with "));
-                diagnostics.fault(&field, what, "keep one, with all its backends");
+                let what = format!("{} is already matched by routes[{first}]", whom.join(" with "));
+                diagnostics.fault(&field, what, "merge the two routes");
             }
         }
         for protocol in protocols.iter().filter(|_| tls.mode == Mode::Terminate) {
             if !tls.alpn.iter().flatten().any(|offered| offered == protocol) {
-                let what =
-                    format!("{} is never agreed on: it is not in `tls.alpn`", quote(protocol));
+                let what = format!(
+                    "{} is never negotiated, because it is not in `tls.alpn`",
+                    quote(protocol)
+                );
                 diagnostics.warn(
                     &format!("{field}.alpn"),
                     what,
-                    "add it there, or take it out here",
+                    "add it to `tls.alpn`, or remove it here",
                 );
             }
         }

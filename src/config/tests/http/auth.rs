@@ -64,28 +64,36 @@ routes:
 fn nothing_that_is_wrong_with_it_leaves_a_door_open() {
     let dir = dir();
     for (key, what, text) in [
-        ("auth", "no client is asked", "auth:"),
-        ("auth", "no client is asked", "auth: {}"),
-        ("auth", "no client is asked", "auth: { realm: staff }"),
-        ("auth.basic", "no client is asked", "auth: { basic: }"),
-        ("auth.forward", "no client is asked", "auth: { forward: ~ }"),
+        ("auth", "not authenticated", "auth:"),
+        ("auth", "not authenticated", "auth: {}"),
+        ("auth", "not authenticated", "auth: { realm: staff }"),
+        ("auth.basic", "not authenticated", "auth: { basic: }"),
+        ("auth.forward", "not authenticated", "auth: { forward: ~ }"),
         ("auth.basic", "nowhere cannot be read", "auth: { basic: nowhere }"),
         ("auth.basic", "broken:1: unsupported password hash", "auth: { basic: broken }"),
-        ("auth.forward", "`basic` says already", "auth: { basic: users, forward: \"http://a/\" }"),
-        ("auth.forward", "is no URL", "auth: { forward: \"a:80/verify\" }"),
+        (
+            "auth.forward",
+            "cannot be combined with `basic`",
+            "auth: { basic: users, forward: \"http://a/\" }",
+        ),
+        ("auth.forward", "is not a URL", "auth: { forward: \"a:80/verify\" }"),
         ("auth.forward", "a loop", "auth: { forward: \"http://127.0.0.1:8080/\" }"),
-        ("auth.timeout", "has no use for it", "auth: { basic: users, timeout: 5s }"),
-        ("auth.realm", "has no use for it", "auth: { forward: \"http://a/\", realm: x }"),
-        ("auth.tls", "the URL says otherwise", "auth: { forward: \"http://a/\", tls: { ca: x } }"),
+        ("auth.timeout", "cannot be combined with", "auth: { basic: users, timeout: 5s }"),
+        ("auth.realm", "cannot be combined with", "auth: { forward: \"http://a/\", realm: x }"),
+        (
+            "auth.tls",
+            "conflicts with the scheme",
+            "auth: { forward: \"http://a/\", tls: { ca: x } }",
+        ),
         (
             "auth.backend_headers[0]",
-            "written anew",
+            "generated for each connection",
             "auth: { forward: \"http://a/\", backend_headers: [Host] }",
         ),
         ("auth.user", "unknown key", "auth: { user: alice }"),
         (
             "routes[0].request_headers.set",
-            "comes from the authority",
+            "also set by the auth service",
             "auth: { forward: \"http://a/\", backend_headers: x-user }\nroutes: [{ match: { path: /a }, backends: [\"b:1\"], request_headers: { set: { X_User: a } } }]",
         ),
     ] {

@@ -55,7 +55,7 @@ fn every_fault_says_what_to_write() {
     for (text, expected) in [
         (
             "{ algorithms: [deflate] }",
-            "algorithms[0]: `deflate` is not known here; write zstd or br or gzip",
+            "algorithms[0]: `deflate` is not a valid value; write zstd or br or gzip",
         ),
         ("{ algorithms: [] }", "algorithms: the list is empty; write `zstd`"),
         ("{ types: [] }", "types: the list is empty; write media types"),
@@ -69,5 +69,5 @@ fn every_fault_says_what_to_write() {
         assert!(reported.len() == 1 && reported[0].starts_with(&wanted), "{text}: {reported:?}");
     }
     let tcp = reported(&rule("compression: true"));
-    assert!(tcp.len() == 1 && tcp[0].contains("a TCP rule does not read requests"), "{tcp:?}");
+    assert!(tcp.len() == 1 && tcp[0].contains("not supported on a TCP rule"), "{tcp:?}");
 }

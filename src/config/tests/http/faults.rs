@@ -18,20 +18,20 @@ pub(super) fn faults(more: &str) -> Vec<String> {
 #[test]
 fn every_fault_of_a_route_says_what_to_write() {
     for (text, expected) in [
-        ("path: /x, backends: [\"b:1\"]", "path: unknown key `path`; it belongs into `match:`"),
-        (
-            "method: GET, backends: [\"b:1\"]",
-            "method: unknown key `method`; it belongs into `match:`",
-        ),
+        ("path: /x, backends: [\"b:1\"]", "path: unknown key `path`; move it into `match:`"),
+        ("method: GET, backends: [\"b:1\"]", "method: unknown key `method`; move it into `match:`"),
         (
             "listen: \"1.1.1.1:1\", respond: 404",
-            "listen: unknown key `listen`; it belongs further out",
+            "listen: unknown key `listen`; it belongs to an outer section",
         ),
-        ("match: /x, respond: 404", "match: found `/x`; write keys and values"),
-        ("match: {}, respond: 404", "match: says nothing, and without it every request is taken"),
+        ("match: /x, respond: 404", "match: found `/x`; write a mapping"),
+        (
+            "match: {}, respond: 404",
+            "match: is empty, and without it the route matches every request",
+        ),
         (
             "match: { host: }, respond: 404",
-            "match.host: says nothing, and without it requests for any host",
+            "match.host: is empty, and without it the route matches any host",
         ),
         (
             "match: { host: \"a.b:x\" }, respond: 404",
@@ -47,24 +47,24 @@ fn every_fault_of_a_route_says_what_to_write() {
         ),
         (
             "match: { path: \"/x?a=1\" }, respond: 404",
-            "match.path: `/x?a=1` is more than a path; write `/x`",
+            "match.path: `/x?a=1` contains a query or fragment; write `/x`",
         ),
         (
             "match: { method: get }, respond: 404",
-            "match.method: `get` is no method: they are in upper case; write `GET`",
+            "match.method: `get` is not an HTTP method, because methods are uppercase; write `GET`",
         ),
-        ("match: { method: [] }, respond: 404", "match.method: says nothing"),
+        ("match: { method: [] }, respond: 404", "match.method: is empty"),
         (
             "match: { headers: { \"a b\": 1 } }, respond: 404",
-            "match.headers: `a b` is not the name of a header field",
+            "match.headers: `a b` is not a valid header name",
         ),
         (
             "match: { headers: { a: 1, A: 2 } }, respond: 404",
-            "match.headers: `A` is written twice; keep one",
+            "match.headers: `A` appears twice; keep one",
         ),
         (
             "match: { headers: { a: } }, respond: 404",
-            "match.headers: `a` has no text as its value; write one",
+            "match.headers: `a` has no string value; add a value",
         ),
         (
             "match: { headers: [a] }, respond: 404",
@@ -72,23 +72,20 @@ fn every_fault_of_a_route_says_what_to_write() {
         ),
         (
             "request_headers: { set: { a: \"b\\r\\nc: d\" } }, backends: [\"b:1\"]",
-            "request_headers.set: character 2 (`\\r`) cannot be in a header field",
+            "request_headers.set: character 2 (`\\r`) is not allowed in a header value",
         ),
         (
             "request_headers: { set: { host: \"http://{host}\" } }, backends: [\"b:1\"]",
             "request_headers: `http://{host}` is no host: write a name or an address, with",
         ),
-        (
-            "name: a/b, respond: 404",
-            "name: `a/b` cannot be a route's name, for it is known as `rule/route`; write it without",
-        ),
-        ("name: a", ": says nothing about what its requests get; add `backends:`"),
+        ("name: a/b, respond: 404", "name: `a/b` is not a valid route name; write it without"),
+        ("name: a", ": has no action; add `backends:`"),
         (
             "respond: 404, backends: [\"b:1\"]",
-            "respond: `backends` says already what the requests get; keep one of",
+            "respond: cannot be combined with `backends`; keep one of",
         ),
-        ("backends: []", "backends: the list is empty; write at least one"),
-        ("groups: []", "groups: the list is empty; write at least one"),
+        ("backends: []", "backends: the list is empty; add at least one item"),
+        ("groups: []", "groups: the list is empty; add at least one item"),
         ("groups: [{ weight: 0, backends: [\"b:1\"] }]", "groups: every weight is 0"),
         ("groups: [{ weight: 1 }]", "groups[0].backends: is missing; write `backends:`"),
         (
@@ -98,31 +95,31 @@ fn every_fault_of_a_route_says_what_to_write() {
         ("redirect: { status: 301 }", "redirect.to: is missing; write `to:`"),
         (
             "redirect: { to: /a, status: 305 }",
-            "redirect.status: 305 is no redirect; write 301, 302, 303, 307 or 308",
+            "redirect.status: 305 is not a redirect status; write 301, 302, 303, 307 or 308",
         ),
         (
             "respond: { status: 204, body: x }",
-            "respond.body: an answer with 204 has no body; take it out",
+            "respond.body: a 204 response cannot have a body; remove it",
         ),
         (
             "rewrite_prefix: /b, backends: [\"b:1\"]",
-            "rewrite_prefix: there is no prefix in whose place it could go; add",
+            "rewrite_prefix: there is no prefix to replace; add",
         ),
         (
             "match: { path_prefix: /api }, strip_prefix: /v1, backends: [\"b:1\"]",
-            "strip_prefix: none of the route's paths begin with it; write",
+            "strip_prefix: none of the route's paths start with this prefix; write",
         ),
         (
             "http: { max_header: 1KiB }, respond: 404",
-            "http.max_header: unknown key `max_header`; it belongs into the `http:` further out",
+            "http.max_header: unknown key `max_header`; move it into the outer `http:`",
         ),
         (
             "authorization: { default: deny }, backends: [\"b:1\"]",
-            "authorization: nobody has an identity here",
+            "authorization: requires a client identity",
         ),
         (
             "rate_limit: { requests_per_second: 1, key: identity }, respond: 404",
-            "rate_limit.key: nobody has an identity here",
+            "rate_limit.key: requires a client identity",
         ),
     ] {
         let found = faults(&format!("routes: [{{ {text} }}]"));
@@ -141,23 +138,23 @@ fn every_fault_of_a_rule_says_what_to_write() {
         ("backends: []", "backends: the list is empty"),
         (
             "backends: [\"b:1\"]\nmatch: { path: /a }",
-            "match: unknown key `match`; it belongs into `routes:`",
+            "match: unknown key `match`; move it into `routes:`",
         ),
         (
             "backends: [\"b:1\"]\nmax_body: 1MiB",
-            "max_body: unknown key `max_body`; it belongs into `http:`",
+            "max_body: unknown key `max_body`; move it into `http:`",
         ),
         (
             "backends: [\"b:1\"]\nhttp: { allow_methods: [GET] }",
-            "http.allow_methods[0]: `GET` is allowed without this",
+            "http.allow_methods[0]: `GET` is always allowed",
         ),
         (
             "backends: [\"b:1\"]\nhttp: { forwarded_headers: X-User }",
-            "http.forwarded_headers: `X-User` is none of the headers that tell of a client",
+            "http.forwarded_headers: `X-User` is not a supported forwarding header",
         ),
         (
             "backends: [\"b:1\"]\nhttp: { max_header: 5 }",
-            "http.max_header: `5` is no good bound for a head; write from `1KiB`",
+            "http.max_header: `5` is out of range for the header size limit; write a size from `1KiB`",
         ),
         (
             "backends: [\"b:1\"]\nhttp: { header_timeout: 0 }",
@@ -165,11 +162,11 @@ fn every_fault_of_a_rule_says_what_to_write() {
         ),
         (
             "backends: [\"b:1\"]\nhttp: { backend_protocol: h3 }",
-            "http.backend_protocol: `h3` is not known here",
+            "http.backend_protocol: `h3` is not a valid value",
         ),
         (
             "backends: [\"b:1\"]\nrate_limit: []",
-            "rate_limit: says nothing, and without it nobody's rate is limited",
+            "rate_limit: is empty, and without it there is no rate limit",
         ),
         (
             "backends: [\"b:1\"]\nrate_limit: [{ requests_per_second: 1 }, { scope: node }]",
@@ -186,32 +183,32 @@ fn every_fault_of_a_rule_says_what_to_write() {
         ),
         (
             "backends: [\"b:1\"]\nrate_limit: { requests_per_second: 1, key: header }",
-            "rate_limit.key: `header` is not known here; write client or rule or identity or \"header:NAME\"",
+            "rate_limit.key: `header` is not a valid value; write client or rule or identity or \"header:NAME\"",
         ),
         (
             "backends: [\"b:1\"]\nrate_limit: { requests_per_second: 1, key: \"header:\" }",
-            "rate_limit.key: `` is not the name of a header field",
+            "rate_limit.key: `` is not a valid header name",
         ),
         (
             "backends: [\"b:1\"]\ntls: { mode: passthrough }",
-            "tls.mode: an HTTP rule reads requests, and TLS that passes through cannot be read; write",
+            "tls.mode: an HTTP rule must decrypt requests, so it cannot use TLS passthrough; write",
         ),
-        ("routes: { a: { respond: 404 } }", "routes: found keys and values; write a list"),
+        ("routes: { a: { respond: 404 } }", "routes: found a mapping; write a list"),
         (
             "routes: [{ name: a, match: { path: /a }, respond: 404 }, { name: a, respond: 404 }]",
             "routes[1].name: `a` is already the name of routes[0]; give",
         ),
         (
             "routes: [{ match: { path: /a/b }, respond: 404 }, { match: { path: /a-b }, respond: 404 }]",
-            "routes[1]: its match gives it the name `a-b` of routes[0]; add `name:`",
+            "routes[1]: the name `a-b` generated from its `match` is already used by routes[0]; add `name:`",
         ),
         (
             "routes: [{ name: a, match: { path_prefix: /a }, respond: 404 }, { name: b, match: { path_prefix: /a/ }, respond: 404 }]",
-            "routes[1]: routes[0] takes the same requests; keep one",
+            "routes[1]: routes[0] matches the same requests; keep one",
         ),
         (
             "routes: [{ name: a, match: { method: [GET, POST] }, respond: 404 }, { match: { method: [POST, GET] }, respond: 404 }]",
-            "routes[1]: routes[0] takes the same requests; keep one",
+            "routes[1]: routes[0] matches the same requests; keep one",
         ),
     ] {
         let found = faults(text);
@@ -219,7 +216,7 @@ fn every_fault_of_a_rule_says_what_to_write() {
     }
     let alpn =
         faults("backends: [\"b:1\"]\ntls: { cert: a, key: b, alpn: [h2, http/1.1, x] }").join("\n");
-    let refused = "tls.alpn[2]: `x` is no protocol of an HTTP rule; write `alpn: [h2, http/1.1]`";
+    let refused = "tls.alpn[2]: `x` is not supported on an HTTP rule; write `alpn: [h2, http/1.1]`";
     assert!(alpn.contains(refused) && !alpn.contains("tls.alpn[0]"), "{alpn}");
 }
 
@@ -239,7 +236,7 @@ fn what_only_one_protocol_can_do_is_refused_in_the_other_with_the_remedy() {
     }
     let routes = "backends: [\"b:1\"]\ntls: { cert: a, key: b, routes: [{ server_name: a.b, backends: [\"b:2\"] }] }";
     let found = faults(routes).join("\n");
-    assert!(found.contains("tls.routes: an HTTP rule chooses for each request"), "{found}");
+    assert!(found.contains("tls.routes: an HTTP rule routes each request"), "{found}");
 }
 
 #[test]
@@ -247,7 +244,7 @@ fn routes_whose_match_was_refused_are_not_called_alike() {
     for (matches, expected) in [
         (["{ path: a }", "{ path: b }"], "is not a request path"),
         (["{ path_prefx: /a }", "{ prefix: /b }"], "did you mean `path_prefix`?"),
-        (["/a", "/b"], "write keys and values"),
+        (["/a", "/b"], "write a mapping"),
     ] {
         let [one, other] = matches;
         let found = faults(&format!(
@@ -298,18 +295,18 @@ fn a_rule_cannot_have_the_name_of_a_route() {
 #[test]
 fn every_fault_of_retries_says_what_to_write() {
     for (text, expected) in [
-        (
-            "on: 200",
-            "on: `200` is no failure that a request can be sent again for; write `connect`",
-        ),
-        ("on: reset", "on: `reset` is no failure"),
+        ("on: 200", "on: `200` is not a retry condition; write `connect`"),
+        ("on: reset", "on: `reset` is not a retry condition"),
         ("on: []", "on: the list is empty; write `connect`, `refused` or a status"),
         ("attempts: 0", "attempts: "),
         (
             "methods: get",
-            "methods: `get` is no method; write `idempotent`, `all`, or methods as `[GET, POST]`",
+            "methods: `get` is not an HTTP method; write `idempotent`, `all`, or a list such as `[GET, POST]`",
         ),
-        ("methods: [all, GET]", "methods: a word for several methods stands alone; write"),
+        (
+            "methods: [all, GET]",
+            "methods: `idempotent` and `all` cannot be combined with other values; write",
+        ),
         ("budget: 0.2", "budget: `0.2` may be a fraction or a percentage"),
     ] {
         let faults = faults(&format!("backends: [\"b:1\"]\nretries: {{ {text} }}"));
@@ -345,16 +342,16 @@ fn limits_that_nobody_could_keep_are_refused_with_what_to_write() {
     for (text, expected) in [
         (
             "backends: [\"b:1\"]\nconnection_limit: { total: 5, queue: { size: 5 } }".to_owned(),
-            "connection_limit.queue: the limit of a rule counts connections, and refuses those \
-             beyond it at once; write it at a route",
+            "connection_limit.queue: a rule's limit counts connections, which cannot be \
+             queued; move it to a route",
         ),
         (
             route("connection_limit: { per_client: 5, queue: { size: 5 } }"),
-            "routes[0].connection_limit.queue: nobody will ever wait: there is no `total`",
+            "routes[0].connection_limit.queue: the queue is never used, because only requests over `total`",
         ),
         (
             route("backend_connection_limit: { limit: 5, adaptive: true, scope: cluster }"),
-            "routes[0].backend_connection_limit.adaptive: each node finds its own limit",
+            "routes[0].backend_connection_limit.adaptive: an adaptive limit is computed per node",
         ),
     ] {
         let found = faults(&text);
@@ -369,7 +366,7 @@ fn a_tcp_rule_knows_no_latency() {
         let faults = read_http(&text, Path::new("/nowhere")).unwrap_err();
         let shown = faults.to_string();
         assert!(
-            shown.contains("does not read answers") && shown.contains("protocol: http"),
+            shown.contains("requires response latency") && shown.contains("protocol: http"),
             "{shown}"
         );
     }

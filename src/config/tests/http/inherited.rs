@@ -95,11 +95,11 @@ fn every_fault_of_what_all_routes_have_is_told_once() {
         ("response_headers: { set: { X-A: \"{hots}\" } }", "response_headers: "),
         (
             "rewrite_prefix: /a",
-            "rewrite_prefix: there is no prefix in whose place it could go; add `strip_prefix:`",
+            "rewrite_prefix: there is no prefix to replace; add `strip_prefix:`",
         ),
         (
             "request_headers: { add: { Remote-User: a } }\nauth: { forward: \"http://127.0.0.1:1/\", backend_headers: [remote-user] }",
-            "request_headers.add: Remote-User comes from the authority, by `auth.backend_headers`",
+            "request_headers.add: Remote-User is also set by the auth service through `auth.backend_headers`",
         ),
     ] {
         let found = faults(&format!("{text}{routes}"));

@@ -36,7 +36,7 @@ fn every_key_of_a_match_takes_one_or_a_list() {
 #[test]
 fn every_fault_of_a_list_says_which_value_and_what_to_write() {
     for (text, expected) in [
-        ("match: { host: [] }, respond: 404", "match.host: says nothing, and without it requests"),
+        ("match: { host: [] }, respond: 404", "match.host: is empty, and without it the route"),
         (
             "match: { host: [a.b, \"a.*\"] }, respond: 404",
             "match.host[1]: `a.*`: a `*` stands only for whole labels at the start",
@@ -44,27 +44,27 @@ fn every_fault_of_a_list_says_which_value_and_what_to_write() {
         ("match: { path: [/a, b] }, respond: 404", "match.path[1]: `b` is not a request path"),
         (
             "match: { headers: { a: [] } }, respond: 404",
-            "match.headers: `a` has no text as its value; write one",
+            "match.headers: `a` has no string value; add a value",
         ),
         (
             "match: { headers: { a: [b, [c]] } }, respond: 404",
-            "match.headers: `a` has no text as its value; write one",
+            "match.headers: `a` has no string value; add a value",
         ),
         (
             "match: { path: [/a, /b], path_prefix: /c }, respond: 404",
-            "match.path_prefix: `path` says already which paths are taken; keep one of",
+            "match.path_prefix: cannot be combined with `path`; keep one of",
         ),
         (
             "match: { path_prefix: [/a, /b] }, rewrite_prefix: /c, backends: [\"b:1\"]",
-            "rewrite_prefix: several prefixes are matched, and it can go in the place of one; add",
+            "rewrite_prefix: the route matches several prefixes, but only one can be replaced; add",
         ),
         (
             "match: { path_prefix: [/a, /b] }, strip_prefix: /c, backends: [\"b:1\"]",
-            "strip_prefix: none of the route's paths begin with it",
+            "strip_prefix: none of the route's paths start with this prefix",
         ),
         (
             "match: { host: [a.b, c.d] }, sticky: { domain: a.b }, backends: [\"b:1\"]",
-            "sticky.domain: `c.d` is not below it",
+            "sticky.domain: `c.d` is outside this domain",
         ),
     ] {
         let found = faults(&format!("routes: [{{ {text} }}]"));
@@ -76,7 +76,8 @@ fn every_fault_of_a_list_says_which_value_and_what_to_write() {
     let many = faults(&format!(
         "routes: [{{ match: {{ host: [{hosts}], path: [{paths}] }}, respond: 404 }}]"
     ));
-    let expected = "routes[0].match: 101 hosts with 101 paths each are too many; keep 10000 pairs";
+    let expected =
+        "routes[0].match: 101 hosts with 101 paths each are too many; keep at most 10000";
     assert!(many.len() == 1 && many[0].starts_with(expected), "{many:?}");
 }
 
@@ -92,15 +93,16 @@ fn a_value_that_another_route_takes_already_is_pointed_out() {
     let warnings = loaded(&routes("[e.f, C.d]")).warnings;
     let [warning] = &warnings[..] else { panic!("{warnings:?}") };
     assert_eq!(warning.field, "rules[0].routes[1].match");
-    assert!(warning.what.starts_with("routes[0] takes those for `c.d/` already"), "{warning:?}");
+    assert!(warning.what.starts_with("routes[0] already matches `c.d/`"), "{warning:?}");
     let all = faults(&routes("[C.d, a.b]"));
-    assert!(all.len() == 1 && all[0].contains("routes[0] takes the same requests"), "{all:?}");
+    assert!(all.len() == 1 && all[0].contains("routes[0] matches the same requests"), "{all:?}");
 }
 
 #[test]
 fn connect_is_refused_by_name_where_it_would_never_be_served() {
     let found = faults("backends: [\"b:1\"]\nhttp: { allow_methods: [TRACE, CONNECT] }");
-    let expected = "http.allow_methods[1]: `CONNECT` is never served: it asks for a tunnel";
+    let expected =
+        "http.allow_methods[1]: `CONNECT` is not supported, because it would open a tunnel";
     assert!(found.len() == 1 && found[0].starts_with(expected), "{found:?}");
     let found = faults("backends: [\"b:1\"]\nhttp: { allow_methods: GET }");
     assert!(!found[0].contains("CONNECT"), "{found:?}");

@@ -66,14 +66,14 @@ fn every_fault_names_the_place_and_the_file() {
     for (pages, expected) in [
         ("{ 502: none.html }", "error_pages.502: DIR/none.html cannot be read: No such file"),
         ("{ 5xx: [a.html, none.json] }", "error_pages.5xx[1]: DIR/none.json cannot be read"),
-        ("{ 502: [a.html, a.html] }", "error_pages.502[1]: there is a page of this form already"),
-        ("{ 502: page }", "error_pages.502: DIR/page does not say what it holds"),
+        ("{ 502: [a.html, a.html] }", "error_pages.502[1]: there is already a page in this format"),
+        ("{ 502: page }", "error_pages.502: DIR/page has an unsupported file extension"),
         ("{ 502: large.txt }", "error_pages.502: DIR/large.txt is larger than 64 KiB"),
         ("{ 502: latin.html }", "error_pages.502: DIR/latin.html is not UTF-8 text"),
-        ("{ 502: }", "error_pages.502: found nothing; write"),
+        ("{ 502: }", "error_pages.502: found an empty value; write"),
         ("{ 502: [] }", "error_pages.502: the list is empty"),
-        ("{ 502: a.html, 502: a.html }", "error_pages.502: `502` is written twice"),
-        ("{ 500: a.html }", "error_pages.500: `500` is no status of an answer that tidegate"),
+        ("{ 502: a.html, 502: a.html }", "error_pages.502: `502` appears twice"),
+        ("{ 500: a.html }", "error_pages.500: `500` is not an error status that tidegate"),
         ("a.html", "error_pages: found `a.html`; write `{ name: value }`"),
     ] {
         let rule = http_rule(&format!("backends: [\"b:1\"]\nerror_pages: {pages}"));

@@ -75,17 +75,20 @@ fn what_is_left_out_is_filled_in_and_shows_in_the_digest_as_if_written() {
 #[test]
 fn what_a_browser_would_refuse_is_a_fault_and_what_has_no_use_a_warning() {
     for (text, expected) in [
-        ("by: source", "sticky.by: `source` is not known here; write cookie or client or"),
-        ("name: \"a b\"", "sticky.name: `a b` cannot be the name of a cookie; write"),
+        ("by: source", "sticky.by: `source` is not a valid value; write cookie or client or"),
+        ("name: \"a b\"", "sticky.name: `a b` is not a valid cookie name; write"),
         ("path: app", "sticky.path: `app` is not a request path"),
-        ("path: \"/a;b\"", "sticky.path: `/a;b` would end within the cookie"),
+        ("path: \"/a;b\"", "sticky.path: `/a;b` is not a valid cookie path"),
         ("domain: \"*.example.com\"", "sticky.domain: `*.example.com` is not a domain"),
-        ("same_site: none, secure: false", "sticky.secure: browsers take `same_site: none`"),
-        ("name: __Secure-lb, secure: false", "sticky.secure: browsers refuse `__Secure-lb`"),
-        ("name: __Host-lb, secure: false", "sticky.secure: browsers refuse `__Host-lb`"),
-        ("name: __Host-lb, path: /a", "sticky.name: browsers take a cookie called `__Host-…`"),
-        ("domain: other.com", "sticky.domain: `a.example.com` is not below it"),
-        ("domain: ample.com", "sticky.domain: `a.example.com` is not below it"),
+        ("same_site: none, secure: false", "sticky.secure: browsers accept `same_site: none`"),
+        (
+            "name: __Secure-lb, secure: false",
+            "sticky.secure: browsers reject the cookie `__Secure-lb`",
+        ),
+        ("name: __Host-lb, secure: false", "sticky.secure: browsers reject the cookie `__Host-lb`"),
+        ("name: __Host-lb, path: /a", "sticky.name: browsers accept a `__Host-…` cookie"),
+        ("domain: other.com", "sticky.domain: `a.example.com` is outside this domain"),
+        ("domain: ample.com", "sticky.domain: `a.example.com` is outside this domain"),
     ] {
         let route = format!(
             "match: {{ host: \"a.example.com:8080\" }}, backends: [\"b:1\"], sticky: {{ {text} }}"
@@ -111,5 +114,5 @@ fn what_a_browser_would_refuse_is_a_fault_and_what_has_no_use_a_warning() {
     let hashed = "backends: [\"b:1\"]\nsticky: client\nbalance: ip_hash";
     assert_eq!(loaded(hashed).warnings, []);
     let text = summary(&loaded(hashed), "lb.yaml");
-    assert!(text.contains("; HTTP; clients keep their backends by address\n"), "{text}");
+    assert!(text.contains("; HTTP; sticky sessions by client address\n"), "{text}");
 }

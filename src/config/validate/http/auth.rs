@@ -32,13 +32,13 @@ pub(super) fn plan(
         let has = |key: &str| diagnostics.positions.has(&format!("{at}.{key}"));
         let idle: Vec<_> = keys.iter().filter(|key| has(method) && has(key)).collect();
         for key in idle {
-            let what = format!("`{method}` has no use for it");
-            diagnostics.fault(&format!("{at}.{key}"), what, "take it out");
+            let what = format!("cannot be combined with `{method}`");
+            diagnostics.fault(&format!("{at}.{key}"), what, "remove it");
         }
     }
     let by = match (&written.basic, &written.forward) {
         (Some(_), Some(_)) => {
-            let what = "`basic` says already who is let in";
+            let what = "cannot be combined with `basic`";
             let remedy = "keep one of `basic` and `forward`, or write two routes";
             diagnostics.fault(&format!("{at}.forward"), what, remedy);
             return None;
@@ -70,8 +70,9 @@ fn forward(
         let listen = file::values(&context.rule.listen);
         if let Some(listen) = listen.into_iter().find(|listen| listeners::is_loop(*listen, address))
         {
-            let what = format!("{address} is the rule's own listener {listen}: a loop");
-            diagnostics.fault(&field, what, "write the address of the server that judges");
+            let what =
+                format!("{address} is the rule's own listener {listen}, which would cause a loop");
+            diagnostics.fault(&field, what, "write the address of the auth service");
         }
     }
     let tls = match (&written.tls, url.tls) {
@@ -80,11 +81,11 @@ fn forward(
         }
         (None, true) => Some(originate::plan(&BackendTls::default(), &field, diagnostics)?),
         (Some(tls), _) if tls.enabled || url.tls => {
-            let what = "the URL says otherwise";
+            let what = "conflicts with the scheme of the `forward` URL";
             diagnostics.fault(
                 &format!("{at}.tls"),
                 what,
-                "write `https://` in it, or `http://` without `tls`",
+                "use `https://` with TLS enabled, or `http://` without `tls`",
             );
             return None;
         }
@@ -98,8 +99,10 @@ fn forward(
             let Some(name) = name else { continue };
             let role = Role::of(name);
             if role.is_connection_specific() || matches!(role, Role::Host | Role::RequestId) {
-                let what = format!("{name} is written anew for each connection or request");
-                diagnostics.fault(&format!("{at}.{key}[{i}]"), what, "take it out");
+                let what = format!(
+                    "{name} is generated for each connection or request, so it cannot be copied"
+                );
+                diagnostics.fault(&format!("{at}.{key}[{i}]"), what, "remove it");
             }
         }
         names.iter().flatten().cloned().collect()
@@ -161,7 +164,8 @@ pub(super) fn check_headers<'a>(
     let names: Vec<_> = auth.into_iter().flat_map(|auth| auth.backend_headers()).collect();
     for (key, edits) in [("set", &headers.set), ("add", &headers.add)] {
         for name in edits.keys().filter(|name| names.iter().any(|known| same(known, name))) {
-            let what = format!("{name} comes from the authority, by `auth.backend_headers`");
+            let what =
+                format!("{name} is also set by the auth service through `auth.backend_headers`");
             let field = context.field(&format!("request_headers.{key}"));
             diagnostics.fault(&field, what, "keep one of them");
         }
@@ -187,11 +191,11 @@ impl Diagnostics<'_> {
                 {
                     let path = read.path.display();
                     let what = format!(
-                        "{count} of the {} passwords in {path}, first in line {line}, are hashed by MD5 or \
-                         SHA-1: whoever gets the file finds them out soon",
+                        "{count} of the {} passwords in {path} (first on line {line}) use MD5 \
+                         or SHA-1, which is easy to crack",
                         read.users.count()
                     );
-                    self.warn(field, what, "set them anew by `htpasswd -B`");
+                    self.warn(field, what, "regenerate them with `htpasswd -B`");
                 }
                 Some(read)
             }

@@ -20,14 +20,14 @@ pub(super) fn plan(
         return None;
     }
     if written.algorithms.is_empty() {
-        let remedy = "write `zstd`, `br` or `gzip`; `enabled: false` switches compression off";
+        let remedy = "write `zstd`, `br` or `gzip`, or disable compression with `enabled: false`";
         diagnostics.fault(&context.field("compression.algorithms"), "the list is empty", remedy);
     }
     let types = match &written.types {
         None => Types::default(),
         Some(types) => {
             if types.is_empty() {
-                let remedy = "write media types, or take it out for those that are worth it";
+                let remedy = "write media types, or remove the key to use the default types";
                 diagnostics.fault(&context.field("compression.types"), "the list is empty", remedy);
             }
             Types::of(types.iter().flatten().cloned().collect())

@@ -24,12 +24,15 @@ pub(super) fn name_routes(
                 Some(first) if route.name.is_some() => {
                     let what = format!("{} is already the name of routes[{first}]", quote(name));
                     let field = format!("{at}.routes[{i}].name");
-                    diagnostics.fault(&field, what, "give each route a name of its own");
+                    diagnostics.fault(&field, what, "give each route a unique name");
                 }
                 Some(_) if !is_whole(&format!("{at}.routes[{i}]"), diagnostics) => {}
                 Some(first) => {
-                    let what =
-                        format!("its match gives it the name {} of routes[{first}]", quote(name));
+                    let what = format!(
+                        "the name {} generated from its `match` is already used by \
+                                 routes[{first}]",
+                        quote(name)
+                    );
                     diagnostics.fault(&format!("{at}.routes[{i}]"), what, "add `name:`");
                 }
                 None => {

@@ -37,7 +37,7 @@ pub(super) fn pages(
             let field = format!("{at}[{i}]");
             match diagnostics.error_page(&diagnostics.file(file)) {
                 Ok(page) if read.iter().any(|other| other.format() == page.format()) => {
-                    let what = "there is a page of this form already";
+                    let what = "there is already a page in this format";
                     diagnostics.fault(&field, what, "keep one `.html`, one `.json` and one `.txt`");
                 }
                 Ok(page) => read.push(page),
@@ -77,8 +77,8 @@ fn read(path: &Path) -> Result<ErrorPage, Problem> {
         "json" => Format::Json,
         "txt" => Format::Text,
         _ => {
-            let what = format!("{} does not say what it holds", path.display());
-            return Err(Problem::new(what, "let its name end with `.html`, `.json` or `.txt`"));
+            let what = format!("{} has an unsupported file extension", path.display());
+            return Err(Problem::new(what, "use `.html`, `.json` or `.txt`"));
         }
     };
     let mut bytes = Vec::new();

@@ -58,7 +58,7 @@ fn methods(
     let written = file::values(&written.methods);
     let words = written.iter().filter(|one| !matches!(one, RepeatedMethod::One(_))).count();
     if words > 0 && written.len() > 1 {
-        let what = "a word for several methods stands alone";
+        let what = "`idempotent` and `all` cannot be combined with other values";
         let remedy = "write `idempotent`, `all`, or a list of methods";
         diagnostics.fault(&context.field("retries.methods"), what, remedy);
     }
@@ -87,8 +87,8 @@ fn check_timeouts(
         ("request_timeout", options.request_timeout),
     ] {
         if sooner(all) {
-            let what = format!("ends no try: `http.{key}` is over as soon");
-            let remedy = "write less, or take it out";
+            let what = format!("has no effect, because `http.{key}` expires first");
+            let remedy = "write a shorter timeout, or remove it";
             diagnostics.warn(&context.field("retries.per_try_timeout"), what, remedy);
             break;
         }

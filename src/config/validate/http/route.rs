@@ -34,11 +34,11 @@ pub(super) fn plan(
     if let Some(prefix) = strip_prefix.as_ref().filter(|_| !both)
         && !may_begin_with(&matches.paths, prefix)
     {
-        let what = "none of the route's paths begin with it";
+        let what = "none of the route's paths start with this prefix";
         diagnostics.fault(
             &context.field("strip_prefix"),
             what,
-            "write the beginning of its `match`",
+            "write a prefix of the paths in `match`",
         );
     }
     if strip_prefix.is_none() && rewrite_prefix.is_none() {
@@ -124,7 +124,7 @@ fn matches(
     let mut found = paths.into_iter().filter(|(_, paths)| !paths.is_empty());
     let first = found.next();
     if let (Some((first, _)), Some((other, _))) = (&first, found.next()) {
-        let what = format!("`{first}` says already which paths are taken");
+        let what = format!("cannot be combined with `{first}`");
         let remedy = "keep one of `path`, `path_prefix` and `path_regex`, or write two routes";
         diagnostics.fault(&context.field(&format!("match.{other}")), what, remedy);
     }
@@ -132,14 +132,14 @@ fn matches(
     methods.sort();
     methods.dedup();
     if methods.iter().any(|method| method == "CONNECT") {
-        let what = "no request with CONNECT takes a route: all are refused before";
-        diagnostics.warn(&context.field("match.method"), what, "take it out");
+        let what = "CONNECT never matches, because such requests are rejected before routing";
+        diagnostics.warn(&context.field("match.method"), what, "remove it");
     }
     let mut hosts: Vec<_> = written.host.iter().flatten().map(|host| host.0.clone()).collect();
     let mut paths = first.map_or(Vec::new(), |(_, paths)| paths);
     if hosts.len().saturating_mul(paths.len()) > MOST_MATCHES {
         let what = format!("{} hosts with {} paths each are too many", hosts.len(), paths.len());
-        let remedy = format!("keep {MOST_MATCHES} pairs at most, or write several routes");
+        let remedy = format!("keep at most {MOST_MATCHES} combinations, or write several routes");
         diagnostics.fault(&context.field("match"), what, &remedy);
         hosts.truncate(1);
         paths.truncate(1);
@@ -162,11 +162,11 @@ fn action(
     match &*written {
         [] => {
             let remedy = "add `backends:`, `groups:`, `redirect:` or `respond:`";
-            diagnostics.fault(context.at, "says nothing about what its requests get", remedy);
+            diagnostics.fault(context.at, "has no action", remedy);
         }
         [_] => {}
         [first, .., other] => {
-            let what = format!("`{first}` says already what the requests get");
+            let what = format!("cannot be combined with `{first}`");
             let remedy = "keep one of `backends`, `groups`, `redirect` and `respond`";
             diagnostics.fault(&context.field(other), what, remedy);
         }
@@ -174,7 +174,7 @@ fn action(
     if let Some(redirect) = &route.redirect {
         check_unforwarded(context, diagnostics);
         if matches!(redirect.status, 304..=306) {
-            let what = format!("{} is no redirect", redirect.status);
+            let what = format!("{} is not a redirect status", redirect.status);
             diagnostics.fault(&context.field("redirect.status"), what, REDIRECTS);
         }
         let to = redirect.to.clone().unwrap_or_default();
@@ -183,8 +183,8 @@ fn action(
     if let Some(respond) = &route.respond {
         check_unforwarded(context, diagnostics);
         if matches!(respond.status, 204 | 205 | 304) && respond.body.is_some() {
-            let what = format!("an answer with {} has no body", respond.status);
-            diagnostics.fault(&context.field("respond.body"), what, "take it out");
+            let what = format!("a {} response cannot have a body", respond.status);
+            diagnostics.fault(&context.field("respond.body"), what, "remove it");
         }
         return RouteAction::Respond {
             status: respond.status,
@@ -203,8 +203,8 @@ fn check_unforwarded(context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>
     for key in of_requests.iter().chain(file::INHERITED) {
         let field = context.field(key);
         if diagnostics.positions.has(&field) {
-            let what = "has no use: requests of this route go to no backend";
-            diagnostics.warn(&field, what, "take it out");
+            let what = "has no effect, because this route has no backends";
+            diagnostics.warn(&field, what, "remove it");
         }
     }
 }
@@ -232,7 +232,7 @@ fn groups(
     let mut add = |weight, backends: &Items<_>, at: &str, diagnostics: &mut Diagnostics<'_>| {
         let list = format!("{at}.backends");
         if backends.is_empty() {
-            diagnostics.fault(&list, "the list is empty", "write at least one");
+            diagnostics.fault(&list, "the list is empty", "add at least one item");
         }
         check_loops(context.rule, backends, &list, diagnostics);
         let backends = backends::plans(backends, &tls, &list, diagnostics);
@@ -262,11 +262,11 @@ fn groups(
         }
     }
     if route.groups.as_ref().is_some_and(Vec::is_empty) {
-        diagnostics.fault(&context.field("groups"), "the list is empty", "write at least one");
+        diagnostics.fault(&context.field("groups"), "the list is empty", "add at least one item");
     }
     if !groups.is_empty() && groups.iter().all(|group| group.weight == 0) {
-        let what = "every weight is 0: no group takes any request";
-        diagnostics.fault(&context.field("groups"), what, "give one a weight");
+        let what = "every weight is 0, so no group receives requests";
+        diagnostics.fault(&context.field("groups"), what, "set at least one weight above 0");
     }
     // Where the rule's own holds, the rule's backends may be enough.
     if route.circuit_breaker.is_some() {
@@ -294,9 +294,11 @@ fn check_loops(
         let Some(address) = address else { continue };
         for listen in file::values(&rule.listen) {
             if listeners::is_loop(listen, address) {
-                let what = format!("{address} is the rule's own listener {listen}: a loop");
+                let what = format!(
+                    "{address} is the rule's own listener {listen}, which would cause a loop"
+                );
                 let field = format!("{list}[{i}].address");
-                diagnostics.fault(&field, what, "write the address of the server behind");
+                diagnostics.fault(&field, what, "write the address of the backend server");
                 break;
             }
         }
@@ -317,12 +319,12 @@ fn prefixes(
     if route.rewrite_prefix.is_some() && strip.is_none() {
         let (what, remedy) = match route.matches.path_prefix.len() {
             0 | 1 => (
-                "there is no prefix in whose place it could go",
+                "there is no prefix to replace",
                 "add `strip_prefix:`, or `path_prefix:` to the `match:`",
             ),
             _ => (
-                "several prefixes are matched, and it can go in the place of one",
-                "add `strip_prefix:`, or write a route for each",
+                "the route matches several prefixes, but only one can be replaced",
+                "add `strip_prefix:`, or write one route per prefix",
             ),
         };
         diagnostics.fault(&context.field("rewrite_prefix"), what, remedy);

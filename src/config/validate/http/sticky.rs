@@ -27,8 +27,8 @@ pub(super) fn plan(
     for key in OF_COOKIE {
         let field = format!("{at}.{key}");
         if diagnostics.positions.has(&field) {
-            let what = "is only looked at with `by: cookie`";
-            diagnostics.warn(&field, what, "write `by: cookie`, or take it out");
+            let what = "is used only with `by: cookie`";
+            diagnostics.warn(&field, what, "write `by: cookie`, or remove it");
         }
     }
     let plan = match &written.by {
@@ -39,8 +39,8 @@ pub(super) fn plan(
     let field = context.field("balance");
     let other = balance.is_some_and(|balance| !matches!(balance, Balance::ConsistentHash));
     if other && diagnostics.positions.has(&field) {
-        let what = "has no use: `sticky` chooses each client's backend by consistent hashing";
-        diagnostics.warn(&field, what, "take it out, or write `sticky: { by: cookie }`");
+        let what = "has no effect, because `sticky` selects the backend by consistent hashing";
+        diagnostics.warn(&field, what, "remove it, or write `sticky: { by: cookie }`");
     }
     Some(plan)
 }
@@ -58,19 +58,20 @@ fn cookie(
     let must_be_secure = prefixes.iter().any(|prefix| name.starts_with(prefix));
     let secure = written.secure.or(must_be_secure.then_some(true));
     if must_be_secure && secure == Some(false) {
-        let what = format!("browsers refuse {} unless it is secure", quote(&written.name));
-        diagnostics.fault(&format!("{at}.secure"), what, "take it out, or rename the cookie");
+        let what =
+            format!("browsers reject the cookie {} unless it is secure", quote(&written.name));
+        diagnostics.fault(&format!("{at}.secure"), what, "remove it, or rename the cookie");
     }
     if written.same_site == SameSite::None && secure == Some(false) {
-        let what = "browsers take `same_site: none` for a secure cookie alone";
-        diagnostics.fault(&format!("{at}.secure"), what, "take it out, or write `same_site: lax`");
+        let what = "browsers accept `same_site: none` only on a secure cookie";
+        diagnostics.fault(&format!("{at}.secure"), what, "remove it, or write `same_site: lax`");
     }
     if name.starts_with("__host-") && (written.path != "/" || domain.is_some()) {
-        let what = "browsers take a cookie called `__Host-…` for one host and all its paths alone";
+        let what = "browsers accept a `__Host-…` cookie only with path `/` and no domain";
         diagnostics.fault(
             &format!("{at}.name"),
             what,
-            "take out `path` and `domain`, or rename it",
+            "remove `path` and `domain`, or rename the cookie",
         );
     }
     if let Some(domain) = &domain {
@@ -81,8 +82,15 @@ fn cookie(
             !below.is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
         });
         if let Some(host) = outside {
-            let what = format!("{} is not below it: browsers refuse the cookie", quote(host));
-            diagnostics.fault(&format!("{at}.domain"), what, "write the end of the route's host");
+            let what = format!(
+                "{} is outside this domain, so browsers would reject the cookie",
+                quote(host)
+            );
+            diagnostics.fault(
+                &format!("{at}.domain"),
+                what,
+                "write the route's host or one of its parent domains",
+            );
         }
     }
     CookiePlan {

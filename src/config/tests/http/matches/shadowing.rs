@@ -71,7 +71,7 @@ fn route_authorization_that_denies_nobody_is_reported() {
     );
     let warnings = read_http(&text, dir.path()).unwrap().warnings;
     let found = warnings.iter().find(|warning| warning.field == "rules[0].routes[0].authorization");
-    assert!(found.is_some_and(|warning| warning.what.contains("denies nobody")), "{warnings:?}");
+    assert!(found.is_some_and(|warning| warning.what.contains("denies no client")), "{warnings:?}");
 }
 
 #[test]
