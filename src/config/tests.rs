@@ -9,6 +9,7 @@ mod diff;
 mod directory;
 mod faults;
 mod foreign_syntax;
+mod golden;
 mod guards;
 mod hints;
 mod http;
@@ -67,6 +68,15 @@ fn reported(text: &str) -> Vec<String> {
 fn limit(more: &str) -> crate::traffic::LimitPlan {
     let loaded = good(&rule(&format!("rate_limit: {more}")));
     loaded.plan.rules[0].rate_limit.clone().expect("a limit")
+}
+
+/// Writes the token, keys, users, certificates and pages that an example refers to.
+fn write_referenced_files(text: &str, dir: &Path) {
+    std::fs::write(dir.join("token"), "secret").unwrap();
+    let keys = format!("salt {}\nkey 1 {}\n", "7".repeat(32), "5".repeat(64));
+    std::fs::write(dir.join("cluster.keys"), keys).unwrap();
+    std::fs::write(dir.join("htpasswd"), http::USERS).unwrap();
+    certs::write_all_of(text, dir);
 }
 
 const USERS: &str = r#"
@@ -227,11 +237,7 @@ fn an_http_check_has_its_defaults_and_a_tcp_check_warns_of_keys_that_it_does_not
 fn every_key_of_the_schema_stands_in_the_reference_and_reaches_the_file() {
     let reference = robust::reference();
     let dir = tempfile::tempdir().unwrap();
-    std::fs::write(dir.path().join("token"), "secret").unwrap();
-    let keys = format!("salt {}\nkey 1 {}\n", "7".repeat(32), "5".repeat(64));
-    std::fs::write(dir.path().join("cluster.keys"), keys).unwrap();
-    std::fs::write(dir.path().join("htpasswd"), http::USERS).unwrap();
-    certs::write_all_of(&reference, dir.path());
+    write_referenced_files(&reference, dir.path());
     let loaded = parse(&reference, "lb.yaml", dir.path()).unwrap_or_else(|f| panic!("{f}"));
     assert_eq!(loaded.plan.rules.len(), 10);
     for key in robust::keys(schema::FILE, &mut Vec::new()) {
