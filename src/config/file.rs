@@ -33,22 +33,22 @@ pub(super) use limits::*;
 pub(super) use pool::*;
 pub(super) use rule::*;
 /// What the check against the schema returns.
-pub(super) use serde_yaml::{Mapping, Number, Value as Clean};
+pub(super) use serde_yaml::{Mapping, Number, Value as Yaml};
 pub(super) use sticky::*;
 pub(super) use tls::*;
 
 /// A value that is written as text.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Text<T>(pub(super) T);
+pub(super) struct Scalar<T>(pub(super) T);
 
-impl<'de, T: ConfigScalar> Deserialize<'de> for Text<T> {
+impl<'de, T: ConfigScalar> Deserialize<'de> for Scalar<T> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         let text = String::deserialize(from)?;
-        T::read(&text).map(Text).map_err(|problem| serde::de::Error::custom(problem.what))
+        T::read(&text).map(Scalar).map_err(|problem| serde::de::Error::custom(problem.message))
     }
 }
 
-impl<T: ConfigScalar> Serialize for Text<T> {
+impl<T: ConfigScalar> Serialize for Scalar<T> {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         to.serialize_str(&self.0.canonical())
     }
@@ -58,19 +58,19 @@ impl<T: ConfigScalar> Serialize for Text<T> {
 pub(super) fn is_plain_text(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_./-".contains(&byte))
         && text.starts_with(|first: char| first != '-')
-        && serde_yaml::from_str::<Clean>(text).is_ok_and(|read| read == text)
+        && serde_yaml::from_str::<Yaml>(text).is_ok_and(|read| read == text)
 }
 
 /// A list; a refused item is `None`, so that the others keep their index.
 pub(super) type Items<T> = Vec<Option<T>>;
 
 /// The items that were not refused.
-pub(super) fn values<T: Clone>(items: &Items<Text<T>>) -> Vec<T> {
+pub(super) fn values<T: Clone>(items: &Items<Scalar<T>>) -> Vec<T> {
     items.iter().flatten().map(|item| item.0.clone()).collect()
 }
 
 /// One item is written as itself and none as null, as before there could be more.
-fn one_alone<T: Serialize, S: Serializer>(items: &Items<T>, to: S) -> Result<S::Ok, S::Error> {
+fn single_or_list<T: Serialize, S: Serializer>(items: &Items<T>, to: S) -> Result<S::Ok, S::Error> {
     let written: Vec<&T> = items.iter().flatten().collect();
     match &*written {
         [] => to.serialize_none(),
@@ -79,8 +79,8 @@ fn one_alone<T: Serialize, S: Serializer>(items: &Items<T>, to: S) -> Result<S::
     }
 }
 
-const fn seconds(seconds: u64) -> Text<Duration> {
-    Text(Duration::from_secs(seconds))
+const fn seconds(seconds: u64) -> Scalar<Duration> {
+    Scalar(Duration::from_secs(seconds))
 }
 
 /// The whole file.
@@ -88,18 +88,18 @@ const fn seconds(seconds: u64) -> Text<Duration> {
 #[serde(default, deny_unknown_fields)]
 pub(super) struct File {
     pub(super) workers: Option<u64>,
-    pub(super) shutdown_timeout: Text<Duration>,
-    pub(super) drain_delay: Text<Duration>,
+    pub(super) shutdown_timeout: Scalar<Duration>,
+    pub(super) drain_delay: Scalar<Duration>,
     pub(super) log: Log,
     pub(super) access_log: Option<AccessLog>,
     pub(super) admin: Admin,
-    pub(super) trusted_proxies: Items<Text<IpNet>>,
+    pub(super) trusted_proxies: Items<Scalar<IpNet>>,
     pub(super) tcp: Tcp,
     pub(super) rules: Items<Rule>,
     pub(super) cluster: Option<Cluster>,
     /// The same values as they were written, without defaults, for checks that apply to every key.
     #[serde(skip)]
-    pub(super) written: Clean,
+    pub(super) written: Yaml,
 }
 
 impl Default for File {
@@ -115,7 +115,7 @@ impl Default for File {
             tcp: Tcp::default(),
             rules: Vec::new(),
             cluster: None,
-            written: Clean::Null,
+            written: Yaml::Null,
         }
     }
 }
@@ -123,24 +123,24 @@ impl Default for File {
 impl File {
     /// Deserializes a clean value. Everything that the schema accepts fits; an error means that the
     /// schema and these types differ.
-    pub(super) fn take(clean: Clean) -> Result<File, String> {
-        let file = File::deserialize(&clean).map_err(|error| error.to_string())?;
-        Ok(File { written: clean, ..file.without_disabled() })
+    pub(super) fn take(checked: Yaml) -> Result<File, String> {
+        let file = File::deserialize(&checked).map_err(|error| error.to_string())?;
+        Ok(File { written: checked, ..file.without_disabled() })
     }
 
     /// A copy of the settings outside the rules.
     pub(super) fn without_rules(&self) -> File {
-        File { rules: Vec::new(), written: Clean::Null, ..self.clone() }
+        File { rules: Vec::new(), written: Yaml::Null, ..self.clone() }
     }
 
-    /// `clean` as the types of the file write it: with the default of every key that has one.
-    pub(super) fn fill(clean: Clean) -> Result<Clean, String> {
-        let file = serde_yaml::from_value::<File>(clean).map_err(|error| error.to_string())?;
+    /// `checked` as the types of the file write it: with the default of every key that has one.
+    pub(super) fn fill(checked: Yaml) -> Result<Yaml, String> {
+        let file = serde_yaml::from_value::<File>(checked).map_err(|error| error.to_string())?;
         serde_yaml::to_value(&file).map_err(|error| error.to_string())
     }
 
     /// What holds where an HTTP rule has no `http:`.
-    pub(super) fn http_defaults() -> Option<Clean> {
+    pub(super) fn http_defaults() -> Option<Yaml> {
         serde_yaml::to_value(Http::from(HttpOptions::default())).ok()
     }
 
@@ -248,13 +248,13 @@ pub(super) enum AccessLogFormat {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Admin {
-    pub(super) listen: Text<SocketAddr>,
+    pub(super) listen: Scalar<SocketAddr>,
     pub(super) token_file: Option<PathBuf>,
-    pub(super) health_endpoint: Option<Text<SocketAddr>>,
+    pub(super) health_endpoint: Option<Scalar<SocketAddr>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) tls: Option<AdminTls>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(super) trusted_origins: Items<Text<Url>>,
+    pub(super) trusted_origins: Items<Scalar<Url>>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -267,7 +267,7 @@ pub(super) struct AdminTls {
 impl Default for Admin {
     fn default() -> Self {
         Admin {
-            listen: Text(SocketAddr::from(([127, 0, 0, 1], 9900))),
+            listen: Scalar(SocketAddr::from(([127, 0, 0, 1], 9900))),
             token_file: None,
             health_endpoint: None,
             tls: None,
@@ -294,8 +294,8 @@ impl Default for Tcp {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Keepalive {
-    pub(super) idle: Text<Duration>,
-    pub(super) interval: Text<Duration>,
+    pub(super) idle: Scalar<Duration>,
+    pub(super) interval: Scalar<Duration>,
     pub(super) count: u32,
 }
 
@@ -316,33 +316,33 @@ pub(super) enum Profile {
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Cluster {
     pub(super) enabled: bool,
-    pub(super) bind_addr: Text<SocketAddr>,
-    pub(super) sync_addr: Option<Text<SocketAddr>>,
-    pub(super) peers: Items<Text<Endpoint>>,
+    pub(super) bind_addr: Scalar<SocketAddr>,
+    pub(super) sync_addr: Option<Scalar<SocketAddr>>,
+    pub(super) peers: Items<Scalar<Endpoint>>,
     pub(super) node_name: Option<String>,
-    pub(super) advertise_addr: Option<Text<SocketAddr>>,
+    pub(super) advertise_addr: Option<Scalar<SocketAddr>>,
     pub(super) label: String,
     pub(super) profile: Profile,
-    pub(super) traffic_cap: Text<Size>,
+    pub(super) traffic_cap: Scalar<Size>,
     pub(super) keys_file: Option<PathBuf>,
     pub(super) insecure: bool,
     pub(super) state_dir: Option<PathBuf>,
     pub(super) probe_all_below: u64,
-    pub(super) accept_plaintext_until: Option<Text<Timestamp>>,
+    pub(super) accept_plaintext_until: Option<Scalar<Timestamp>>,
 }
 
 impl Default for Cluster {
     fn default() -> Self {
         Cluster {
             enabled: true,
-            bind_addr: Text(SocketAddr::from(([0, 0, 0, 0], 9090))),
+            bind_addr: Scalar(SocketAddr::from(([0, 0, 0, 0], 9090))),
             sync_addr: None,
             peers: Vec::new(),
             node_name: None,
             advertise_addr: None,
             label: "default".to_owned(),
             profile: Profile::Lan,
-            traffic_cap: Text(Size(3 << 20)),
+            traffic_cap: Scalar(Size(3 << 20)),
             keys_file: None,
             insecure: false,
             state_dir: None,

@@ -1,7 +1,7 @@
 //! Keys that protect something and have no value: a fault, because the user would get less
 //! protection than the file suggests.
 
-use super::fault::Problem;
+use super::error::Problem;
 use super::scalars::{boolean, is_word};
 use super::schema::{Key, Kind, Presence};
 use super::yaml::{SpannedNode, Value};
@@ -22,7 +22,7 @@ pub(super) fn empty_guard(
     if closed || !is_empty_value(kind, value) {
         return None;
     }
-    let remedy = match kind {
+    let hint = match kind {
         Kind::AnyOf(keys, _) => format!("add `{}`", keys.join("` or `")),
         Kind::List(_) | Kind::NonEmptyList(_) | Kind::OneOrMore(_) => {
             "add at least one item".to_owned()
@@ -30,8 +30,8 @@ pub(super) fn empty_guard(
         Kind::Section(_) => "add its keys".to_owned(),
         _ => "add a value".to_owned(),
     };
-    let what = format!("is empty, and without it {}", guard.without);
-    Some(Problem::new(what, format!("{remedy}, or remove the key if that is intended")))
+    let message = format!("is empty, and without it {}", guard.without);
+    Some(Problem::new(message, format!("{hint}, or remove the key if that is intended")))
 }
 
 fn is_empty_value(kind: &Kind, value: &SpannedNode) -> bool {

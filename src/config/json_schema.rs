@@ -152,7 +152,7 @@ fn keywords(words: &[Word]) -> Vec<Value> {
     let (mut names, mut forms) = (Vec::new(), Vec::new());
     for word in words {
         match word {
-            Word::Now(name) | Word::Alias(name, _) => names.push(*name),
+            Word::Name(name) | Word::Alias(name, _) => names.push(*name),
             Word::Prefix(prefix, ..) => {
                 forms.push(json!({ "type": "string", "pattern": format!("^{prefix}.") }));
             }

@@ -13,22 +13,22 @@
 //! nothing and is accepted.
 
 mod digest;
+mod documents;
 pub mod effective;
-mod fault;
+mod error;
 mod file;
 mod file_set;
 mod file_watch;
 mod guard;
-mod joined;
 mod json_schema;
 pub mod plan;
 mod positions;
+mod referenced_files;
 mod scalars;
 mod schema;
 mod schema_check;
 mod source;
 mod summary;
-mod tls_files;
 mod url;
 mod user_file;
 mod validate;
@@ -42,7 +42,7 @@ mod tests;
 use std::ffi::OsString;
 use std::path::Path;
 
-pub use fault::{Fault, Faults};
+pub use error::{Fault, Faults};
 pub use file_set::{FileFingerprints, FileSetWatcher};
 pub use file_watch::FileWatcher;
 #[doc(hidden)]
@@ -56,8 +56,8 @@ pub(crate) use validate::is_loop;
 pub use written::Written;
 
 use crate::base::file::{open, open_typed};
+use documents::Texts;
 use file::File;
-use joined::Texts;
 use positions::Positions;
 use scalars::ConfigScalar as _;
 use variables::Environment;
@@ -114,12 +114,12 @@ pub fn name_of(path: &Path) -> String {
 fn load_with(path: &Path, open: Open) -> Result<Loaded, Faults> {
     let name = name_of(path);
     let texts = if path.is_dir() {
-        joined::read_dir(path, open)
+        documents::read_dir(path, open)
     } else {
-        let text = joined::read(path, open, &mut { yaml::MAX_BYTES });
-        text.map(|text| vec![(String::new(), text)]).map_err(|fault| vec![fault])
+        let text = documents::read(path, open, &mut { yaml::MAX_BYTES });
+        text.map(|text| vec![(String::new(), text)]).map_err(|error| vec![error])
     };
-    let texts = texts.map_err(|faults| Faults::new(&name, faults))?;
+    let texts = texts.map_err(|errors| Faults::new(&name, errors))?;
     parse_with(texts, &name, dir_of(path), &of_process, &Copies::new())
 }
 
@@ -180,27 +180,28 @@ fn parse_with(
 struct Draft {
     file: File,
     positions: Positions,
-    faults: Vec<Fault>,
+    errors: Vec<Fault>,
 }
 
 impl Draft {
     fn read(texts: &Texts, name: &str, environment: Environment<'_>) -> Result<Draft, Faults> {
-        let (mut tree, files) = joined::parse(texts).map_err(|faults| Faults::new(name, faults))?;
+        let (mut tree, files) =
+            documents::parse(texts).map_err(|errors| Faults::new(name, errors))?;
         variables::fill(&mut tree, environment);
-        let (clean, positions, mut faults) = schema_check::check(&tree, schema::FILE, files);
-        match File::take(clean) {
-            Ok(file) => Ok(Draft { file, positions, faults }),
-            Err(what) => {
-                faults.push(file_fault(what, ""));
-                Err(Faults::new(name, faults))
+        let (checked, positions, mut errors) = schema_check::check(&tree, schema::FILE, files);
+        match File::take(checked) {
+            Ok(file) => Ok(Draft { file, positions, errors }),
+            Err(message) => {
+                errors.push(file_error(message, ""));
+                Err(Faults::new(name, errors))
             }
         }
     }
 
     fn plan(self, name: &str, dir: &Path, copies: &Copies) -> Result<Loaded, Faults> {
-        let validate::Validated { plan, faults, mut warnings, fingerprints } =
+        let validate::Validated { plan, errors, mut warnings, fingerprints } =
             validate::plan(&self.file, &self.positions, dir, copies);
-        let all: Vec<Fault> = self.faults.into_iter().chain(faults).collect();
+        let all: Vec<Fault> = self.errors.into_iter().chain(errors).collect();
         if !all.is_empty() {
             return Err(Faults::new(name, all).with_fingerprints(fingerprints));
         }
@@ -219,13 +220,13 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
 
 type Open = fn(&Path) -> std::io::Result<std::fs::File>;
 
-fn file_fault(what: impl Into<String>, remedy: &str) -> Fault {
+fn file_error(message: impl Into<String>, hint: &str) -> Fault {
     Fault {
         file: None,
         line: None,
         column: None,
         field: String::new(),
-        what: what.into(),
-        remedy: remedy.to_owned(),
+        message: message.into(),
+        hint: hint.to_owned(),
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use super::fault::{Fault, Problem};
+use super::error::{Fault, Problem};
 use super::source::Redactor;
 use super::yaml::Position;
 
@@ -14,7 +14,7 @@ pub(super) struct Positions {
     files: Vec<Arc<str>>,
     pub(super) fields: HashMap<String, Position>,
     /// Fields that were refused, and all around them.
-    refused: HashSet<String>,
+    rejected: HashSet<String>,
     /// Masks secrets in every error and warning that is created here.
     pub(super) redactor: Redactor,
 }
@@ -36,21 +36,21 @@ impl Positions {
     }
 
     /// Notes that `field` was refused.
-    pub(super) fn refuse(&mut self, field: &str) {
+    pub(super) fn reject(&mut self, field: &str) {
         let mut near = field;
-        while self.refused.insert(near.to_owned()) {
+        while self.rejected.insert(near.to_owned()) {
             let Some(end) = near.rfind(['.', '[']) else { break };
             near = &near[..end];
         }
     }
 
     /// Whether `field`, or something in it, was refused: what is left of it is not what was meant.
-    pub(super) fn is_refused(&self, field: &str) -> bool {
-        self.refused.contains(field)
+    pub(super) fn is_rejected(&self, field: &str) -> bool {
+        self.rejected.contains(field)
     }
 
     /// A fault at `field`, or at the nearest field around it that was written.
-    pub(super) fn fault(&self, field: &str, problem: Problem) -> Fault {
+    pub(super) fn error(&self, field: &str, problem: Problem) -> Fault {
         let mut near = field;
         let position = loop {
             if let Some(position) = self.fields.get(near) {
@@ -67,8 +67,8 @@ impl Positions {
             column: position.map(|position| position.column),
             // `listen[0]` of a listener that was written alone is `listen`.
             field: if field.ends_with(']') && position.is_some() { near } else { field }.to_owned(),
-            what: problem.what,
-            remedy: problem.remedy,
+            message: problem.message,
+            hint: problem.hint,
         };
         self.redactor.mask_in(&mut error);
         error

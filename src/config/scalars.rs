@@ -8,11 +8,11 @@ mod ratio;
 mod size;
 mod time;
 
-use super::fault::Problem;
+use super::error::Problem;
 
 pub(super) use self::address::BackendAddress;
 pub(super) use self::escape::unescape;
-pub(super) use self::http::{RepeatedMethod, RetryCause, Statuses};
+pub(super) use self::http::{RetryCause, RetryMethod, Statuses};
 pub(super) use self::size::Size;
 pub(super) use self::time::{Timestamp, duration_within};
 
@@ -27,9 +27,9 @@ pub(super) trait ConfigScalar: Sized {
         Self::parse(text).map_err(|problem| {
             match text.starts_with(['“', '”', '„', '‘', '’', '«']) {
                 true => {
-                    let what = "the value is in typographic quotes, which YAML treats as \
+                    let message = "the value is in typographic quotes, which YAML treats as \
                                 ordinary characters";
-                    Problem::new(what, "replace each with `\"`")
+                    Problem::new(message, "replace each with `\"`")
                 }
                 false => problem,
             }

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 
-use super::fault::Problem;
+use super::error::Problem;
 use super::scalars::{BackendAddress, Statuses, Timestamp};
 use crate::base::Endpoint;
 
@@ -95,7 +95,7 @@ pub(super) enum Kind {
 
 /// A word that may be written.
 pub(super) enum Word {
-    Now(&'static str),
+    Name(&'static str),
     /// Another balancer's word for the second one.
     Alias(&'static str, &'static str),
     /// Every word that begins with the first and goes on with a text that the function accepts; the
@@ -106,7 +106,7 @@ pub(super) enum Word {
 use Kind::{
     AnyOf, Bool, Disabled, Int, List, OneOrMore, Ratio, Section, Shorthand, Text, Verbatim, Words,
 };
-use Word::{Alias, Now};
+use Word::{Alias, Name};
 use auth::AUTH_KEY;
 use http::{
     COMPRESSION_KEY, ERROR_PAGES, HTTP, REQUEST_HEADERS_KEY, RESPONSE_HEADERS_KEY, RETRIES_KEY,
@@ -178,10 +178,10 @@ pub(super) static FILE: &[Key] = &[
 ];
 
 static LOG: &[Key] =
-    &[key("level", Text(log_level)), key("format", Words(&[Now("text"), Now("json")]))];
+    &[key("level", Text(log_level)), key("format", Words(&[Name("text"), Name("json")]))];
 
 static ACCESS_LOG: &[Key] =
-    &[key("output", PATH), key("format", Words(&[Now("json"), Now("text"), Now("combined")]))];
+    &[key("output", PATH), key("format", Words(&[Name("json"), Name("text"), Name("combined")]))];
 
 static ADMIN: &[Key] = &[
     key("listen", Text(any::<SocketAddr>)),
@@ -210,7 +210,7 @@ static KEEPALIVE: &[Key] = &[
 static RULE: &[Key] = &[
     key("name", NAME),
     required("listen", OneOrMore(&Text(any::<SocketAddr>))),
-    key("protocol", Words(&[Now("tcp"), Now("http")])),
+    key("protocol", Words(&[Name("tcp"), Name("http")])),
     key("balance", BALANCE),
     Key { name: "backends", presence: Presence::Listed(BACKENDS, "routes") },
     key("health_check", Section(HEALTH_CHECK)),
@@ -251,12 +251,12 @@ static RULE: &[Key] = &[
 
 // What a route may have as well.
 const BALANCE: Kind = Words(&[
-    Now("weighted_round_robin"),
-    Now("least_connections"),
-    Now("power_of_two"),
-    Now("consistent_hash"),
-    Now("random"),
-    Now("peak_ewma"),
+    Name("weighted_round_robin"),
+    Name("least_connections"),
+    Name("power_of_two"),
+    Name("consistent_hash"),
+    Name("random"),
+    Name("peak_ewma"),
     Alias("round_robin", "weighted_round_robin"),
     Alias("roundrobin", "weighted_round_robin"),
     Alias("least_conn", "least_connections"),
@@ -318,7 +318,7 @@ static HEALTH_CHECK: &[Key] = &[
     key("host", Text(host)),
     key("expect_status", OneOrMore(&Text(any::<Statuses>))),
     key("expect_body", NON_EMPTY),
-    key("on_down", Words(&[Now("keep"), Now("reset")])),
+    key("on_down", Words(&[Name("keep"), Name("reset")])),
     key("send", Verbatim(escaped)),
     key("expect", Verbatim(escaped)),
     key("user", Verbatim(account_name)),
@@ -328,13 +328,13 @@ static HEALTH_CHECK: &[Key] = &[
 ];
 
 const CHECK_TYPES: &[Word] = &[
-    Now("tcp"),
-    Now("http"),
-    Now("grpc"),
-    Now("mysql"),
-    Now("postgresql"),
-    Now("redis"),
-    Now("none"),
+    Name("tcp"),
+    Name("http"),
+    Name("grpc"),
+    Name("mysql"),
+    Name("postgresql"),
+    Name("redis"),
+    Name("none"),
     Alias("mariadb", "mysql"),
     Alias("postgres", "postgresql"),
     Alias("pgsql", "postgresql"),
@@ -357,7 +357,7 @@ static BACKEND_CONNECTION_LIMIT: &[Key] =
 
 /// The scope of connection caps and of bandwidth.
 const SCOPE: Key =
-    guard("scope", Words(&[Now("node"), Now("cluster")]), "the limit applies per node");
+    guard("scope", Words(&[Name("node"), Name("cluster")]), "the limit applies per node");
 
 /// Of a limit on backends, and of one on the requests of a route.
 static QUEUE: &[Key] = &[key("size", COUNT_OR_NONE), key("timeout", TIMEOUT)];
@@ -375,6 +375,6 @@ static CLUSTER: &[Key] = &[
     key("traffic_cap", BYTES),
     guard("keys_file", PATH, "gossip is plaintext, and anyone who can reach the port can join"),
     key("insecure", Bool),
-    key("profile", Words(&[Now("lan"), Now("wan")])),
+    key("profile", Words(&[Name("lan"), Name("wan")])),
     key("accept_plaintext_until", Text(any::<Timestamp>)),
 ];

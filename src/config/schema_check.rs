@@ -9,8 +9,8 @@ mod values;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use super::fault::{Fault, Problem, quote};
-use super::file::{Clean, Mapping};
+use super::error::{Fault, Problem, quote};
+use super::file::{Mapping, Yaml};
 use super::guard::{empty_guard, is_disabled};
 use super::positions::Positions;
 use super::scalars::is_word;
@@ -25,19 +25,19 @@ pub(super) fn check(
     root: &SpannedNode,
     schema: &'static [Key],
     files: Vec<Arc<str>>,
-) -> (Clean, Positions, Vec<Fault>) {
+) -> (Yaml, Positions, Vec<Fault>) {
     let mut checker = Checker {
-        faults: Vec::new(),
+        errors: Vec::new(),
         positions: Positions::of(files),
         off: false,
         around: Vec::new(),
     };
-    let clean = checker.section(schema, root, "").unwrap_or(Clean::Mapping(Mapping::new()));
-    (clean, checker.positions, checker.faults)
+    let checked = checker.section(schema, root, "").unwrap_or(Yaml::Mapping(Mapping::new()));
+    (checked, checker.positions, checker.errors)
 }
 
 struct Checker {
-    faults: Vec<Fault>,
+    errors: Vec<Fault>,
     positions: Positions,
     /// Whether the section, or one around it, is switched off.
     off: bool,
@@ -47,9 +47,9 @@ struct Checker {
 
 impl Checker {
     /// The clean value, or `None` when it was refused.
-    fn value(&mut self, kind: &'static Kind, node: &SpannedNode, field: &str) -> Option<Clean> {
+    fn value(&mut self, kind: &'static Kind, node: &SpannedNode, field: &str) -> Option<Yaml> {
         match node.value {
-            Value::Unfilled(ref problem) => return self.refuse(node, field, problem.clone()),
+            Value::Unresolved(ref problem) => return self.reject(node, field, problem.clone()),
             Value::Scalar { .. } => {
                 self.positions.fields.insert(field.to_owned(), node.position);
             }
@@ -66,7 +66,7 @@ impl Checker {
                     Value::Map(pairs)
                         if !matches!(kind, Kind::OneOrMore(_)) && !has_key_of(item, pairs) =>
                     {
-                        self.refuse(node, field, expected("a list `[…]`", node))
+                        self.reject(node, field, expected("a list `[…]`", node))
                     }
                     _ => {
                         let first = format!("{field}[0]");
@@ -79,7 +79,7 @@ impl Checker {
                                 field
                             }
                         };
-                        self.value(item, node, at).map(|one| Clean::Sequence(vec![one]))
+                        self.value(item, node, at).map(|one| Yaml::Sequence(vec![one]))
                     }
                 }
             }
@@ -90,43 +90,43 @@ impl Checker {
             },
             Kind::TextOr(read, keys) => match &node.value {
                 Value::Scalar { text, .. } => match read(text) {
-                    Ok(()) => Some(Clean::from(text.as_str())),
-                    Err(problem) => self.refuse(node, field, problem),
+                    Ok(()) => Some(Yaml::from(text.as_str())),
+                    Err(problem) => self.reject(node, field, problem),
                 },
                 _ => self.section(keys, node, field),
             },
             Kind::Disabled => {
                 if !is_disabled(node) {
-                    return self.refuse(node, field, unsupported("", "remove it"));
+                    return self.reject(node, field, unsupported("", "remove it"));
                 }
-                Some(Clean::Null)
+                Some(Yaml::Null)
             }
             Kind::Pairs(name, value) => self.pairs(*name, *value, false, node, field),
             Kind::PairsOfMore(name, value) => self.pairs(*name, *value, true, node, field),
             Kind::Map(name, kind) => self.map(*name, kind, node, field),
             _ => match scalar(kind, node) {
-                Ok(clean) => Some(clean),
-                Err(problem) => self.refuse(node, field, problem),
+                Ok(checked) => Some(checked),
+                Err(problem) => self.reject(node, field, problem),
             },
         }
     }
 
     /// A refused item leaves a gap, so that the others keep their index.
-    fn items(&mut self, item: &'static Kind, items: &[SpannedNode], field: &str) -> Clean {
-        let mut clean = Vec::with_capacity(items.len());
+    fn items(&mut self, item: &'static Kind, items: &[SpannedNode], field: &str) -> Yaml {
+        let mut checked = Vec::with_capacity(items.len());
         for (i, node) in items.iter().enumerate() {
-            clean.push(self.value(item, node, &format!("{field}[{i}]")).unwrap_or(Clean::Null));
+            checked.push(self.value(item, node, &format!("{field}[{i}]")).unwrap_or(Yaml::Null));
         }
-        Clean::Sequence(clean)
+        Yaml::Sequence(checked)
     }
 
     /// `"127.0.0.1:8081"` for `{ address: "127.0.0.1:8081" }`.
-    fn shorthand(&mut self, key: &'static Key, node: &SpannedNode, field: &str) -> Option<Clean> {
+    fn shorthand(&mut self, key: &'static Key, node: &SpannedNode, field: &str) -> Option<Yaml> {
         let (Presence::Required(kind) | Presence::Optional(kind)) = &key.presence else {
             return None;
         };
-        let clean = self.value(kind, node, field)?;
-        Some(Clean::Mapping([(Clean::from(key.name), clean)].into_iter().collect()))
+        let checked = self.value(kind, node, field)?;
+        Some(Yaml::Mapping([(Yaml::from(key.name), checked)].into_iter().collect()))
     }
 
     /// Names with a text each, whatever it looks like: `x-canary: 1`. `lists`: or with several.
@@ -137,14 +137,14 @@ impl Checker {
         lists: bool,
         node: &SpannedNode,
         field: &str,
-    ) -> Option<Clean> {
+    ) -> Option<Yaml> {
         let Value::Map(pairs) = &node.value else {
-            return self.refuse(node, field, expected("`{ name: value }`", node));
+            return self.reject(node, field, expected("`{ name: value }`", node));
         };
-        let mut clean = Mapping::new();
+        let mut checked = Mapping::new();
         let mut seen = HashSet::new();
         for (key_node, value_node) in pairs {
-            let checked = match (&key_node.value, texts(value_node, lists)) {
+            let entry = match (&key_node.value, texts(value_node, lists)) {
                 (Value::Scalar { text: key, .. }, Ok(texts)) if !texts.is_empty() => {
                     let twice = !seen.insert(key.to_ascii_lowercase());
                     let values = || texts.iter().try_for_each(|text| value(text));
@@ -153,17 +153,17 @@ impl Checker {
                             format!("{} appears twice", quote(key)),
                             "keep one of them",
                         )),
-                        false => Ok((Clean::from(key.as_str()), one_or_more(&texts))),
+                        false => Ok((Yaml::from(key.as_str()), one_or_more(&texts))),
                     })
                 }
                 (_, Err(problem)) => Err(problem),
                 (Value::Scalar { text: key, .. }, _) => {
-                    let what = format!("{} has no string value", quote(key));
-                    Err(Problem::new(what, "add a value"))
+                    let message = format!("{} has no string value", quote(key));
+                    Err(Problem::new(message, "add a value"))
                 }
                 _ => Err(Problem::new("a name must be a string", "write `name: value`")),
             };
-            match checked {
+            match entry {
                 Ok((key, value)) => {
                     let at = join(field, key.as_str().unwrap_or_default());
                     let position = match &value_node.value {
@@ -178,14 +178,14 @@ impl Checker {
                         _ => value_node.position,
                     };
                     self.positions.fields.insert(at, position);
-                    clean.insert(key, value);
+                    checked.insert(key, value);
                 }
                 Err(problem) => {
-                    self.refuse(key_node, field, problem);
+                    self.reject(key_node, field, problem);
                 }
             }
         }
-        Some(Clean::Mapping(clean))
+        Some(Yaml::Mapping(checked))
     }
 
     /// Names with a value each, which has the name's field.
@@ -195,50 +195,50 @@ impl Checker {
         kind: &'static Kind,
         node: &SpannedNode,
         field: &str,
-    ) -> Option<Clean> {
+    ) -> Option<Yaml> {
         let Value::Map(pairs) = &node.value else {
-            return self.refuse(node, field, expected("`{ name: value }`", node));
+            return self.reject(node, field, expected("`{ name: value }`", node));
         };
-        let mut clean = Mapping::new();
+        let mut checked = Mapping::new();
         let mut seen = HashSet::new();
         for (key_node, value) in pairs {
             let Value::Scalar { text: key, .. } = &key_node.value else {
                 let problem = Problem::new("a name must be a string", "write `name: value`");
-                self.refuse(key_node, field, problem);
+                self.reject(key_node, field, problem);
                 continue;
             };
             let at = join(field, key);
             let twice =
                 || Problem::new(format!("{} appears twice", quote(key)), "keep one of them");
-            let checked = name(key).and_then(|()| seen.insert(key).then_some(()).ok_or_else(twice));
-            if let Err(problem) = checked {
-                self.refuse(key_node, &printable(&at), problem);
+            let valid = name(key).and_then(|()| seen.insert(key).then_some(()).ok_or_else(twice));
+            if let Err(problem) = valid {
+                self.reject(key_node, &printable(&at), problem);
                 continue;
             }
             self.positions.fields.insert(at.clone(), key_node.position);
             if let Some(value) = self.value(kind, value, &at) {
-                clean.insert(Clean::from(key.as_str()), value);
+                checked.insert(Yaml::from(key.as_str()), value);
             }
         }
-        Some(Clean::Mapping(clean))
+        Some(Yaml::Mapping(checked))
     }
 
-    fn section(&mut self, keys: &'static [Key], node: &SpannedNode, field: &str) -> Option<Clean> {
+    fn section(&mut self, keys: &'static [Key], node: &SpannedNode, field: &str) -> Option<Yaml> {
         let Value::Map(pairs) = &node.value else {
             let wanted = format!("a mapping; valid keys: {}", names(keys));
             let problem = rate::text_alone(expected(&wanted, node), keys, node);
-            return self.refuse(node, field, problem);
+            return self.reject(node, field, problem);
         };
         let mut foreign_rate = rate::foreign(keys, pairs);
         self.around.push(keys);
         let was_off = self.off;
         self.off |= is_disabled(node);
-        let mut clean = Mapping::new();
+        let mut checked = Mapping::new();
         let mut seen: HashMap<&str, u64> = HashMap::new();
         for (key_node, value) in pairs {
             let Value::Scalar { text: name, .. } = &key_node.value else {
                 let problem = Problem::new("a key must be a string", "write `key: value`");
-                self.refuse(key_node, field, problem);
+                self.reject(key_node, field, problem);
                 continue;
             };
             let name = name.trim();
@@ -250,29 +250,29 @@ impl Checker {
             let name = known.map_or(name, |key| key.name);
             let at = join(field, name);
             if let Some(first) = seen.insert(name, key_node.position.line) {
-                let what = format!("{} is set twice, first on line {first}", quote(name));
-                self.refuse(key_node, &printable(&at), Problem::new(what, "keep one of them"));
+                let message = format!("{} is set twice, first on line {first}", quote(name));
+                self.reject(key_node, &printable(&at), Problem::new(message, "keep one of them"));
                 continue;
             }
             if let Some(rate) = foreign_rate.as_mut().filter(|rate| rate.has(name)) {
                 // It is told once, and its other half is not missing.
-                let remedy = std::mem::take(&mut rate.remedy);
-                if !remedy.is_empty() {
-                    let what = match known {
-                        Some(_) => expected("", value).what,
-                        None => unknown(name, field, &self.around).what,
+                let hint = std::mem::take(&mut rate.hint);
+                if !hint.is_empty() {
+                    let message = match known {
+                        Some(_) => expected("", value).message,
+                        None => unknown(name, field, &self.around).message,
                     };
                     for key in ["limit", "window"] {
-                        self.positions.refuse(&join(field, key));
+                        self.positions.reject(&join(field, key));
                     }
-                    self.refuse(key_node, &printable(&at), Problem::new(what, remedy));
+                    self.reject(key_node, &printable(&at), Problem::new(message, hint));
                 }
                 continue;
             }
             let Some(key) = known else {
                 let problem = unknown(name, field, &self.around);
-                self.positions.refuse(field);
-                self.refuse(key_node, &printable(&at), problem);
+                self.positions.reject(field);
+                self.reject(key_node, &printable(&at), problem);
                 continue;
             };
             let open = empty_guard(key, value, pairs).filter(|_| !self.off);
@@ -285,7 +285,7 @@ impl Checker {
                 self.positions.fields.insert(at.clone(), key_node.position);
             }
             if let Some(problem) = open {
-                self.refuse(key_node, &at, problem);
+                self.reject(key_node, &at, problem);
                 // Its content is checked all the same.
                 if let Presence::Guard(kind, _) = &key.presence
                     && !empty
@@ -296,7 +296,7 @@ impl Checker {
             }
             match &key.presence {
                 Presence::Later => {
-                    self.refuse(key_node, &at, unsupported("", "remove it"));
+                    self.reject(key_node, &at, unsupported("", "remove it"));
                 }
                 Presence::Guard(..) if empty => {}
                 // An empty value counts as left out; a required one is reported as missing below.
@@ -304,19 +304,19 @@ impl Checker {
                     seen.remove(name);
                 }
                 Presence::NoOp(Kind::Disabled) if !is_disabled(value) => {
-                    self.refuse(key_node, &at, unsupported("", "remove it"));
+                    self.reject(key_node, &at, unsupported("", "remove it"));
                 }
                 // Version 0.1.0 reserved this key, and accepts anything next to `enabled: false`.
                 Presence::Optional(_) if key.name == "compression" && is_disabled(value) => {
-                    let disabled = [(Clean::from("enabled"), Clean::Bool(false))];
-                    clean.insert(key.name.into(), Clean::Mapping(disabled.into_iter().collect()));
+                    let disabled = [(Yaml::from("enabled"), Yaml::Bool(false))];
+                    checked.insert(key.name.into(), Yaml::Mapping(disabled.into_iter().collect()));
                 }
                 Presence::NoOp(kind) => {
                     self.value(kind, value, &at);
                 }
                 Presence::Required(_) if matches!(&value.value, Value::List(all) if all.is_empty()) =>
                 {
-                    self.refuse(
+                    self.reject(
                         key_node,
                         &at,
                         Problem::new("the list is empty", "add at least one item"),
@@ -327,7 +327,7 @@ impl Checker {
                 | Presence::Required(kind)
                 | Presence::Listed(kind, _) => {
                     if let Some(value) = self.value(kind, value, &at) {
-                        clean.insert(Clean::from(key.name), value);
+                        checked.insert(Yaml::from(key.name), value);
                     }
                 }
             }
@@ -342,23 +342,23 @@ impl Checker {
                 let at = join(field, key.name);
                 let problem = Problem::new("is missing", format!("write `{}:`", key.name));
                 let position = self.positions.fields.get(&at).copied().unwrap_or(node.position);
-                self.refuse(&SpannedNode { position, value: Value::Null }, &at, problem);
+                self.reject(&SpannedNode { position, value: Value::Null }, &at, problem);
             }
         }
         self.around.pop();
         self.off = was_off;
-        Some(Clean::Mapping(clean))
+        Some(Yaml::Mapping(checked))
     }
 
-    fn refuse(&mut self, node: &SpannedNode, field: &str, problem: Problem) -> Option<Clean> {
-        self.positions.refuse(field);
-        self.faults.push(Fault {
+    fn reject(&mut self, node: &SpannedNode, field: &str, problem: Problem) -> Option<Yaml> {
+        self.positions.reject(field);
+        self.errors.push(Fault {
             file: self.positions.file(node.position),
             line: Some(node.position.line),
             column: Some(node.position.column),
             field: field.to_owned(),
-            what: problem.what,
-            remedy: problem.remedy,
+            message: problem.message,
+            hint: problem.hint,
         });
         None
     }
@@ -368,7 +368,7 @@ impl Checker {
 fn texts(node: &SpannedNode, lists: bool) -> Result<Vec<&str>, Problem> {
     match &node.value {
         Value::Scalar { text, .. } => Ok(vec![text]),
-        Value::Unfilled(problem) => Err(problem.clone()),
+        Value::Unresolved(problem) => Err(problem.clone()),
         Value::List(items) if lists => {
             let all = items.iter().map(|item| texts(item, false));
             let all = all.collect::<Result<Vec<_>, _>>()?;
@@ -379,10 +379,10 @@ fn texts(node: &SpannedNode, lists: bool) -> Result<Vec<&str>, Problem> {
 }
 
 /// A list of one means the same as the one.
-fn one_or_more(texts: &[&str]) -> Clean {
+fn one_or_more(texts: &[&str]) -> Yaml {
     match texts {
-        [one] => Clean::from(*one),
-        more => Clean::Sequence(more.iter().map(|text| Clean::from(*text)).collect()),
+        [one] => Yaml::from(*one),
+        more => Yaml::Sequence(more.iter().map(|text| Yaml::from(*text)).collect()),
     }
 }
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::joined::Texts;
+use super::documents::Texts;
 use super::variables::Environment;
 use super::{Draft, Faults, Loaded, parse_with};
 
@@ -50,7 +50,7 @@ impl Source {
         let redactor = Redactor::new(source.clone());
         match &mut draft {
             Ok(draft) => {
-                draft.faults.iter_mut().for_each(|error| redactor.mask_in(error));
+                draft.errors.iter_mut().for_each(|error| redactor.mask_in(error));
                 draft.positions.redactor = redactor;
             }
             Err(errors) => errors.change_each(|error| redactor.mask_in(error)),

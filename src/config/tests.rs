@@ -7,7 +7,7 @@ mod checks;
 mod compatibility;
 mod diff;
 mod directory;
-mod faults;
+mod errors;
 mod foreign_syntax;
 mod golden;
 mod guards;
@@ -35,16 +35,16 @@ fn read_text(text: &str) -> Result<Loaded, Faults> {
 
 #[track_caller]
 fn good(text: &str) -> Loaded {
-    read_text(text).unwrap_or_else(|faults| panic!("refused:\n{faults}"))
+    read_text(text).unwrap_or_else(|errors| panic!("refused:\n{errors}"))
 }
 
 #[track_caller]
 fn bad(text: &str) -> Faults {
     match read_text(text) {
         Ok(_) => panic!("accepted:\n{text}"),
-        Err(faults) => {
-            assert!(!faults.is_empty());
-            faults
+        Err(errors) => {
+            assert!(!errors.is_empty());
+            errors
         }
     }
 }
@@ -60,8 +60,8 @@ fn rule(more: &str) -> String {
 /// Every fault of `text` as `line field what`.
 #[track_caller]
 fn reported(text: &str) -> Vec<String> {
-    let line = |fault: &Fault| fault.line.map_or("-".to_owned(), |line| line.to_string());
-    bad(text).iter().map(|f| format!("{} {}: {}", line(f), f.field, f.what)).collect()
+    let line = |error: &Fault| error.line.map_or("-".to_owned(), |line| line.to_string());
+    bad(text).iter().map(|f| format!("{} {}: {}", line(f), f.field, f.message)).collect()
 }
 
 #[track_caller]
@@ -179,8 +179,8 @@ fn a_limit_reads_in_each_of_its_forms() {
         ("{ connections_per_second: 5, limit: 5, window: 1s }", ".connections_per_second"),
         ("{ connections_per_second: 0 }", ".connections_per_second"),
     ] {
-        let faults = bad(&rule(&format!("rate_limit: {wrong}")));
-        let fields: Vec<_> = faults.iter().map(|fault| fault.field.as_str()).collect();
+        let errors = bad(&rule(&format!("rate_limit: {wrong}")));
+        let fields: Vec<_> = errors.iter().map(|error| error.field.as_str()).collect();
         assert_eq!(fields, [format!("rules[0].rate_limit{field}")], "{wrong}");
     }
 }

@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use super::fault::{Problem, quote};
+use super::error::{Problem, quote};
 use super::scalars::ConfigScalar;
 use crate::base::Endpoint;
 
@@ -31,8 +31,7 @@ impl Url {
 impl ConfigScalar for Url {
     fn parse(text: &str) -> Result<Self, Problem> {
         const EXAMPLE: &str = "write a URL, for example `http://127.0.0.1:9091/verify`";
-        let wrong =
-            |why: &str, remedy: &str| Problem::new(format!("{} {why}", quote(text)), remedy);
+        let wrong = |why: &str, hint: &str| Problem::new(format!("{} {why}", quote(text)), hint);
         let (scheme, rest) =
             text.split_once("://").ok_or_else(|| wrong("is not a URL", EXAMPLE))?;
         let (tls, port) = match &*scheme.to_ascii_lowercase() {
@@ -43,12 +42,12 @@ impl ConfigScalar for Url {
         let (host, target) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
         if host.contains('@') {
             // Not quoted: faults go to the log.
-            let remedy = "remove them; anyone who sees the URL could read them";
-            return Err(Problem::new("the URL contains credentials", remedy));
+            let hint = "remove them; anyone who sees the URL could read them";
+            return Err(Problem::new("the URL contains credentials", hint));
         }
         if target.contains('#') || !target.bytes().all(|byte| byte.is_ascii_graphic()) {
-            let remedy = "percent-encode them, for example `%23` for `#`";
-            return Err(wrong("contains characters that cannot be sent in a request", remedy));
+            let hint = "percent-encode them, for example `%23` for `#`";
+            return Err(wrong("contains characters that cannot be sent in a request", hint));
         }
         let bare = host.ends_with(']') || !host.contains(':');
         let endpoint = match bare {
@@ -57,7 +56,7 @@ impl ConfigScalar for Url {
         };
         let endpoint = endpoint.map_err(|problem| {
             let hint = "write a URL such as `http://127.0.0.1:9091` or `http://[::1]:9091`";
-            Problem::new(problem.what, hint)
+            Problem::new(problem.message, hint)
         })?;
         let slash = if target.starts_with('/') { "" } else { "/" };
         Ok(Url { tls, endpoint, host: host.to_owned(), target: [slash, target].concat() })
@@ -89,7 +88,8 @@ mod tests {
             ("http://a?rd=https://b/%23/", "http://a:80/?rd=https://b/%23/", "a"),
             ("http://[::1]/x", "http://[::1]:80/x", "[::1]"),
         ] {
-            let url = Url::parse(text).unwrap_or_else(|problem| panic!("{text}: {}", problem.what));
+            let url =
+                Url::parse(text).unwrap_or_else(|problem| panic!("{text}: {}", problem.message));
             assert_eq!((&*url.canonical(), &*url.host), (canonical, host));
         }
         for (text, origin) in [

@@ -10,13 +10,13 @@ mod foreign_syntax;
 mod http;
 mod limits;
 mod listeners;
-mod material;
 mod originate;
 mod pool;
 mod protocol;
 mod rates;
 mod rule;
 mod tls;
+mod tls_files;
 mod workers;
 
 use std::collections::{HashMap, HashSet};
@@ -27,14 +27,14 @@ use std::sync::Arc;
 pub(super) use self::foreign_syntax::nginx_equivalent;
 pub(crate) use self::listeners::is_loop;
 use super::digest::digest;
-use super::fault::{Fault, Problem};
+use super::error::{Fault, Problem};
 use super::file::{self, File, values};
 use super::file_set::FileFingerprints;
 use super::plan::{AdminPlan, LogFormat, LogPlan, Plan, ReadFrom};
 use super::positions::Positions;
+use super::referenced_files::FileCache;
 use super::scalars::{boolean, is_word};
 use super::source::Copies;
-use super::tls_files::FileCache;
 use super::url::Url;
 use super::written::Written;
 use crate::base::file::{open, read_text};
@@ -46,7 +46,7 @@ use crate::proxy::{AccessLogFormat, AccessLogOutput, AccessLogPlan, RulePlan};
 /// The faults and warnings found while the plan is made, and the files read for it.
 pub(super) struct Diagnostics<'a> {
     positions: &'a Positions,
-    faults: Vec<Fault>,
+    errors: Vec<Fault>,
     warnings: Vec<Fault>,
     /// The directory that relative paths are relative to.
     dir: &'a Path,
@@ -60,8 +60,8 @@ pub(super) struct Diagnostics<'a> {
 }
 
 impl Diagnostics<'_> {
-    fn fault(&mut self, field: &str, what: impl Into<String>, remedy: impl Into<String>) {
-        self.faults.push(self.positions.fault(field, Problem::new(what, remedy)));
+    fn error(&mut self, field: &str, message: impl Into<String>, hint: impl Into<String>) {
+        self.errors.push(self.positions.error(field, Problem::new(message, hint)));
     }
 
     /// Where to read the file that is written as `path`.
@@ -71,28 +71,28 @@ impl Diagnostics<'_> {
     }
 
     /// A fault unless one of `keys` was written: a refused value already has its own.
-    fn fault_unless_written(&mut self, field: &str, keys: &[&str], what: &str, remedy: &str) {
+    fn error_unless_set(&mut self, field: &str, keys: &[&str], message: &str, hint: &str) {
         if !keys.iter().any(|key| self.positions.has(&format!("{field}.{key}"))) {
-            self.fault(field, what, remedy);
+            self.error(field, message, hint);
         }
     }
 
     /// Whether the section `at` has both a certificate and its key, or neither.
-    fn both_or_none(&mut self, at: &str, cert: bool, key: bool) -> bool {
+    fn check_key_pair(&mut self, at: &str, cert: bool, key: bool) -> bool {
         match (cert, key) {
             (true, false) => {
-                self.fault_unless_written(at, &["key"], "`cert` requires `key`", "add `key:`");
+                self.error_unless_set(at, &["key"], "`cert` requires `key`", "add `key:`");
             }
             (false, true) => {
-                self.fault_unless_written(at, &["cert"], "`key` requires `cert`", "add `cert:`");
+                self.error_unless_set(at, &["cert"], "`key` requires `cert`", "add `cert:`");
             }
             _ => {}
         }
         cert == key
     }
 
-    fn warn(&mut self, field: &str, what: impl Into<String>, remedy: impl Into<String>) {
-        self.warnings.push(self.positions.fault(field, Problem::new(what, remedy)));
+    fn warn(&mut self, field: &str, message: impl Into<String>, hint: impl Into<String>) {
+        self.warnings.push(self.positions.error(field, Problem::new(message, hint)));
     }
 }
 
@@ -100,7 +100,7 @@ impl Diagnostics<'_> {
 pub(super) struct Validated {
     /// Only valid when there are no faults.
     pub(super) plan: Plan,
-    pub(super) faults: Vec<Fault>,
+    pub(super) errors: Vec<Fault>,
     pub(super) warnings: Vec<Fault>,
     /// Files that were read for it, or could not be.
     pub(super) fingerprints: FileFingerprints,
@@ -111,7 +111,7 @@ pub(super) struct Validated {
 pub(super) fn plan(file: &File, positions: &Positions, dir: &Path, copies: &Copies) -> Validated {
     let mut diagnostics = Diagnostics {
         positions,
-        faults: Vec::new(),
+        errors: Vec::new(),
         warnings: Vec::new(),
         dir,
         copies,
@@ -134,9 +134,9 @@ pub(super) fn plan(file: &File, positions: &Positions, dir: &Path, copies: &Copi
     listeners::check(&rules, &ours, &mut diagnostics);
     let believes = |rule: &RulePlan| rule.proxy_from.is_some() || rule.http.is_some();
     if !trusted.is_empty() && !rules.iter().any(|(_, rule)| believes(rule)) {
-        let what = "has no effect, because no rule uses HTTP or accepts PROXY headers";
-        let remedy = "write `proxy_protocol: { accept: true }` in a rule, or remove it";
-        diagnostics.warn("trusted_proxies", what, remedy);
+        let message = "has no effect, because no rule uses HTTP or accepts PROXY headers";
+        let hint = "write `proxy_protocol: { accept: true }` in a rule, or remove it";
+        diagnostics.warn("trusted_proxies", message, hint);
     }
     let plan = Plan {
         workers: file.workers.map_or_else(workers::default_count, |count| count as usize),
@@ -159,8 +159,8 @@ pub(super) fn plan(file: &File, positions: &Positions, dir: &Path, copies: &Copi
         digest: digest(file),
         written: Written::default(),
     };
-    let Diagnostics { faults, warnings, cache, .. } = diagnostics;
-    Validated { plan, faults, warnings, fingerprints: cache.fingerprints }
+    let Diagnostics { errors, warnings, cache, .. } = diagnostics;
+    Validated { plan, errors, warnings, fingerprints: cache.fingerprints }
 }
 
 /// IPv4 first: next to a `[::]` that accepts both families, an IPv4 address can only be bound
@@ -194,8 +194,8 @@ fn access_log(
         Some(word) if is_word(word, "none") || boolean(word) == Some(false) => return None,
         Some(path) => AccessLogOutput::File(resolve(dir, Path::new(path))),
         None => {
-            let what = "is disabled, because it has no `output`";
-            diagnostics.warn("access_log", what, "write `output: stdout` or a path");
+            let message = "is disabled, because it has no `output`";
+            diagnostics.warn("access_log", message, "write `output: stdout` or a path");
             return None;
         }
     };
@@ -213,25 +213,25 @@ fn admin(admin: &file::Admin, diagnostics: &mut Diagnostics<'_>) -> AdminPlan {
     let token = match &token_file {
         Some(path) => {
             diagnostics.cache.fingerprints.record(path);
-            let fault = |problem: Problem| {
-                diagnostics.fault("admin.token_file", problem.what, problem.remedy)
+            let error = |problem: Problem| {
+                diagnostics.error("admin.token_file", problem.message, problem.hint)
             };
-            token(path).map_err(fault).ok()
+            token(path).map_err(error).ok()
         }
         None => None,
     };
     // A refused value already has its fault.
     let written = admin.token_file.is_some() || diagnostics.positions.has("admin.token_file");
     if !written && !listen.ip().to_canonical().is_loopback() {
-        let what = format!("{listen} is reachable from other hosts, but no token is set");
-        let remedy = format!("add `token_file:`, or listen on `127.0.0.1:{}`", listen.port());
-        diagnostics.fault("admin.listen", what, remedy);
+        let message = format!("{listen} is reachable from other hosts, but no token is set");
+        let hint = format!("add `token_file:`, or listen on `127.0.0.1:{}`", listen.port());
+        diagnostics.error("admin.listen", message, hint);
     }
     let tls = admin.tls.as_ref().and_then(|tls| admin_certificate(tls, diagnostics));
     let trusted_origins = values(&admin.trusted_origins);
     if !written && !trusted_origins.is_empty() {
-        let what = "without a token, anyone who can reach the proxy would have full access";
-        diagnostics.fault("admin.trusted_origins", what, "add `token_file:`");
+        let message = "without a token, anyone who can reach the proxy would have full access";
+        diagnostics.error("admin.trusted_origins", message, "add `token_file:`");
     }
     AdminPlan {
         listen,
@@ -249,12 +249,12 @@ fn admin_certificate(
 ) -> Option<Arc<Certificate>> {
     const AT: &str = "admin.tls";
     let (cert, key) = (tls.cert.as_deref(), tls.key.as_deref());
-    let key = diagnostics.key_of(AT, cert, key);
-    if !diagnostics.both_or_none(AT, cert.is_some(), key.is_some()) {
+    let key = diagnostics.key_file(AT, cert, key);
+    if !diagnostics.check_key_pair(AT, cert.is_some(), key.is_some()) {
         return None;
     }
     let Some((cert, key)) = cert.zip(key) else {
-        diagnostics.fault(AT, "has no certificate", "add `cert:` and `key:`");
+        diagnostics.error(AT, "has no certificate", "add `cert:` and `key:`");
         return None;
     };
     diagnostics.server_certificate(AT, cert, key, None)
@@ -262,24 +262,24 @@ fn admin_certificate(
 
 /// Reads a token: one line, as it goes into an `Authorization` field.
 fn token(path: &Path) -> Result<String, Problem> {
-    const LONGEST: u64 = 4096;
-    let read = open(path).and_then(|file| read_text(file, LONGEST));
+    const MAX_BYTES: u64 = 4096;
+    let read = open(path).and_then(|file| read_text(file, MAX_BYTES));
     let text = read.map_err(|error| {
-        let what = format!("{} cannot be read: {error}", path.display());
-        Problem::new(what, "write the path of a readable file, relative to this file")
+        let message = format!("{} cannot be read: {error}", path.display());
+        Problem::new(message, "write the path of a readable file, relative to this file")
     })?;
     let token = text.trim();
     if token.is_empty() {
-        let what = format!("{} is empty", path.display());
+        let message = format!("{} is empty", path.display());
         return Err(Problem::new(
-            what,
+            message,
             "write a secret to it, for example the output of `openssl rand -hex 32`",
         ));
     }
     if !token.bytes().all(|b| b.is_ascii_graphic()) {
-        let what = format!("{} does not contain a valid token", path.display());
-        let remedy = "write one line of at most 4096 printable ASCII characters without spaces";
-        return Err(Problem::new(what, remedy));
+        let message = format!("{} does not contain a valid token", path.display());
+        let hint = "write one line of at most 4096 printable ASCII characters without spaces";
+        return Err(Problem::new(message, hint));
     }
     Ok(token.to_owned())
 }

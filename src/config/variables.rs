@@ -3,7 +3,7 @@
 
 use std::ffi::OsString;
 
-use super::fault::Problem;
+use super::error::Problem;
 use super::validate::nginx_equivalent;
 use super::yaml::{MAX_BYTES, SpannedNode, Value};
 
@@ -30,7 +30,7 @@ fn fill_within(left: &mut usize, node: &mut SpannedNode, environment: Environmen
                 // `key: ${NAME:-}` is a key with nothing behind it.
                 Ok(text) if text.is_empty() => Value::Null,
                 Ok(text) => Value::Scalar { text, plain: *plain },
-                Err(problem) => Value::Unfilled(problem),
+                Err(problem) => Value::Unresolved(problem),
             };
         }
         _ => {}
@@ -44,8 +44,8 @@ fn filled(text: &str, left: &mut usize, environment: Environment<'_>) -> Result<
         filled.push_str(&found.before.replace("$${", "${"));
         let value = value(found.name, found.default, environment)?;
         *left = left.checked_sub(value.len()).ok_or_else(|| {
-            let what = "the expanded variables exceed the maximum file size";
-            Problem::new(what, "use shorter values")
+            let message = "the expanded variables exceed the maximum file size";
+            Problem::new(message, "use shorter values")
         })?;
         filled.push_str(&value);
         rest = found.after;
@@ -151,7 +151,7 @@ mod tests {
             "LONG" => Some("x".repeat(1 << 20).into()),
             _ => None,
         };
-        filled(text, &mut (4 << 20), &environment).map_err(|problem| problem.what)
+        filled(text, &mut (4 << 20), &environment).map_err(|problem| problem.message)
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::net::Ipv6Addr;
 
 use saphyr_parser::{Event, Parser, ScalarStyle, ScanError, Span};
 
-use super::fault::{Fault, Problem};
+use super::error::{Fault, Problem};
 
 /// Largest document, bytes.
 pub(super) const MAX_BYTES: u64 = 16 << 20;
@@ -45,7 +45,7 @@ pub(super) enum Value {
     /// `{…}`, in the order of the file, with unchecked keys.
     Map(Vec<Pair>),
     /// A text whose variables cannot be filled in.
-    Unfilled(Problem),
+    Unresolved(Problem),
 }
 
 /// A key and its value.
@@ -55,7 +55,7 @@ type Pair = (SpannedNode, SpannedNode);
 /// has a certain meaning.
 pub(super) fn read(text: &str) -> Result<SpannedNode, Fault> {
     read_part(text, 0)?.ok_or_else(|| {
-        fault(
+        error_at(
             Position { part: 0, line: 1, column: 1 },
             "the file is empty",
             "write at least `rules:`",
@@ -108,7 +108,7 @@ impl Builder {
         let position = Position { part: self.part, line, column };
         match event {
             Event::Scalar(text, style, anchor, tag) => {
-                refuse_tag(position, tag.is_some())?;
+                reject_tag(position, tag.is_some())?;
                 let size = 1 + text.len() / BYTES_PER_VALUE;
                 self.count(position, size)?;
                 let plain = style == ScalarStyle::Plain;
@@ -121,11 +121,11 @@ impl Builder {
                 self.finish(SpannedNode { position, value }, anchor, size)?;
             }
             Event::SequenceStart(anchor, tag) => {
-                refuse_tag(position, tag.is_some())?;
+                reject_tag(position, tag.is_some())?;
                 self.open(position, anchor, Items::List(Vec::new()))?;
             }
             Event::MappingStart(anchor, tag) => {
-                refuse_tag(position, tag.is_some())?;
+                reject_tag(position, tag.is_some())?;
                 self.open(position, anchor, Items::Map(Vec::new(), None))?;
             }
             Event::SequenceEnd | Event::MappingEnd => {
@@ -139,8 +139,8 @@ impl Builder {
             }
             Event::Alias(anchor) => {
                 let Some((node, size)) = self.anchors.get(&anchor) else {
-                    let what = "the alias refers to a value that contains it";
-                    return Err(fault(position, what, "replace the alias with a value"));
+                    let message = "the alias refers to a value that contains it";
+                    return Err(error_at(position, message, "replace the alias with a value"));
                 };
                 let (node, size) = (SpannedNode { position, ..node.clone() }, *size);
                 self.count(position, size)?;
@@ -154,8 +154,12 @@ impl Builder {
 
     fn open(&mut self, position: Position, anchor: usize, of: Items) -> Result<(), Fault> {
         if self.open.len() >= MAX_DEPTH {
-            let what = format!("values are nested more than {MAX_DEPTH} levels deep");
-            return Err(fault(position, &what, "check for an extra bracket or extra indentation"));
+            let message = format!("values are nested more than {MAX_DEPTH} levels deep");
+            return Err(error_at(
+                position,
+                &message,
+                "check for an extra bracket or extra indentation",
+            ));
         }
         self.count(position, 1)?;
         self.open.push(Open { position, anchor, since: self.values, of });
@@ -165,9 +169,9 @@ impl Builder {
     fn count(&mut self, position: Position, values: usize) -> Result<(), Fault> {
         self.values = self.values.saturating_add(values);
         if self.values > MAX_VALUES {
-            let what =
+            let message =
                 format!("the file has more than {MAX_VALUES} values after expanding aliases");
-            return Err(fault(position, &what, "reduce the size of the file"));
+            return Err(error_at(position, &message, "reduce the size of the file"));
         }
         Ok(())
     }
@@ -184,9 +188,13 @@ impl Builder {
                 // Behind a `---` at the end.
                 Some(_) if matches!(node.value, Value::Null) => {}
                 Some(_) => {
-                    let what = "the file contains a second document";
+                    let message = "the file contains a second document";
                     let position = self.document.unwrap_or(node.position);
-                    return Err(fault(position, what, "remove the `---` and merge the documents"));
+                    return Err(error_at(
+                        position,
+                        message,
+                        "remove the `---` and merge the documents",
+                    ));
                 }
             },
             Some(Items::List(items)) => items.push(node),
@@ -219,8 +227,8 @@ fn merged(pairs: Vec<Pair>) -> Result<Vec<Pair>, Fault> {
         };
         for source in sources {
             let Value::Map(more) = source.value else {
-                let what = "the value of `<<` must be a mapping or a list of mappings";
-                return Err(fault(key.position, what, "write `<<: *name`"));
+                let message = "the value of `<<` must be a mapping or a list of mappings";
+                return Err(error_at(key.position, message, "write `<<: *name`"));
             };
             pairs.extend(
                 more.into_iter().filter(|pair| text(pair).is_none_or(|text| known.insert(text))),
@@ -230,9 +238,9 @@ fn merged(pairs: Vec<Pair>) -> Result<Vec<Pair>, Fault> {
     Ok(pairs)
 }
 
-fn refuse_tag(position: Position, tagged: bool) -> Result<(), Fault> {
+fn reject_tag(position: Position, tagged: bool) -> Result<(), Fault> {
     if tagged {
-        return Err(fault(position, "YAML tags (`!…`) are not supported", "remove it"));
+        return Err(error_at(position, "YAML tags (`!…`) are not supported", "remove it"));
     }
     Ok(())
 }
@@ -241,23 +249,23 @@ fn syntax(error: &ScanError, text: &str) -> Fault {
     let at = error.marker();
     let (line, column) = ((at.line() as u64).max(1), at.col() as u64 + 1);
     let position = Position { part: 0, line, column };
-    if let Some(fault) = conflict(text, position.line).or_else(|| odd_space(text, position.line)) {
-        return fault;
+    if let Some(error) = conflict(text, position.line).or_else(|| odd_space(text, position.line)) {
+        return error;
     }
-    let what = format!("invalid YAML: {}", error.info());
+    let message = format!("invalid YAML: {}", error.info());
     let lines = text.lines().take(at.line()).skip(at.line().saturating_sub(2));
-    let remedy = if let Some(address) = lines.filter_map(bare_ipv6).last() {
+    let hint = if let Some(address) = lines.filter_map(bare_ipv6).last() {
         &format!("write `\"{address}\"` in quotes")
     } else if error.info().contains("unprintable") {
         "remove the character (`cat -v` shows it), or convert the file from UTF-16 to UTF-8"
     } else if error.info().contains("tab") {
         "write spaces instead of the tab"
-    } else if ["anchor", "unexpected character", "directive"].iter().any(|w| what.contains(w)) {
+    } else if ["anchor", "unexpected character", "directive"].iter().any(|w| message.contains(w)) {
         "put quotes around a value that starts with `*`, `&`, `%`, `@` or `!`"
     } else {
         "fix the indentation, quotes or brackets on or just above this line"
     };
-    fault(position, &what, remedy)
+    error_at(position, &message, hint)
 }
 
 /// The fault of the first mark up to line `last` by which git marks what it could not merge.
@@ -265,9 +273,9 @@ fn conflict(text: &str, last: u64) -> Option<Fault> {
     let marks = ["<<<<<<< ", "=======", ">>>>>>> "];
     let found = |line: &str| marks.iter().any(|mark| line.starts_with(mark));
     let (line, _) = (1..=last).zip(text.lines()).find(|(_, line)| found(line))?;
-    let what = "unresolved merge conflict";
-    let remedy = "resolve the conflict and remove its markers";
-    Some(fault(Position { part: 0, line, column: 1 }, what, remedy))
+    let message = "unresolved merge conflict";
+    let hint = "resolve the conflict and remove its markers";
+    Some(error_at(Position { part: 0, line, column: 1 }, message, hint))
 }
 
 /// The fault of the first space up to `line` that looks like one and is none to YAML: text that was
@@ -281,8 +289,8 @@ fn odd_space(text: &str, last: u64) -> Option<Fault> {
         let places = [Some(indent), text.find(':').filter(|at| *at < behind_key).map(|at| at + 1)];
         let at = places.into_iter().flatten().find(|at| text[*at..].starts_with(odd))?;
         let column = text[..at].chars().count() as u64 + 1;
-        let what = "YAML does not treat a no-break space or similar character as whitespace";
-        Some(fault(Position { part: 0, line, column }, what, "write an ordinary space"))
+        let message = "YAML does not treat a no-break space or similar character as whitespace";
+        Some(error_at(Position { part: 0, line, column }, message, "write an ordinary space"))
     })
 }
 
@@ -299,14 +307,14 @@ fn bare_ipv6(line: &str) -> Option<&str> {
     })
 }
 
-pub(super) fn fault(position: Position, what: &str, remedy: &str) -> Fault {
+pub(super) fn error_at(position: Position, message: &str, hint: &str) -> Fault {
     Fault {
         file: None,
         line: Some(position.line),
         column: Some(position.column),
         field: String::new(),
-        what: what.to_owned(),
-        remedy: remedy.to_owned(),
+        message: message.to_owned(),
+        hint: hint.to_owned(),
     }
 }
 
@@ -352,7 +360,7 @@ mod tests {
         };
         let all: Vec<_> = pairs(merged).iter().map(|(k, v)| written(k) + &written(v)).collect();
         assert_eq!(all, ["x3", "y1", "z2"]);
-        assert!(read("a: {<<: 5}\n").unwrap_err().what.contains("`<<`"));
+        assert!(read("a: {<<: 5}\n").unwrap_err().message.contains("`<<`"));
     }
 
     #[test]
@@ -364,18 +372,18 @@ mod tests {
 
     #[test]
     fn a_fault_of_syntax_says_what_people_did() {
-        let fault = read("rules:\n  - listen: [::]:8080\n    name: x\n").unwrap_err();
-        assert_eq!(fault.remedy, "write `\"[::]:8080\"` in quotes");
-        let fault = read("# de\u{a0}trop\na:\n  b: 1\n \u{a0}c: 2\n").unwrap_err();
-        assert_eq!((fault.line, fault.column), (Some(4), Some(2)), "{fault:?}");
-        let fault = read("a:\n  b:\u{a0}1\n  c: 2\n").unwrap_err();
-        assert_eq!((fault.line, fault.column), (Some(2), Some(5)), "{fault:?}");
+        let error = read("rules:\n  - listen: [::]:8080\n    name: x\n").unwrap_err();
+        assert_eq!(error.hint, "write `\"[::]:8080\"` in quotes");
+        let error = read("# de\u{a0}trop\na:\n  b: 1\n \u{a0}c: 2\n").unwrap_err();
+        assert_eq!((error.line, error.column), (Some(4), Some(2)), "{error:?}");
+        let error = read("a:\n  b:\u{a0}1\n  c: 2\n").unwrap_err();
+        assert_eq!((error.line, error.column), (Some(2), Some(5)), "{error:?}");
         let text = "a:\n  b: 1\n<<<<<<< HEAD\n  c: 2\n=======\n  c: 3\n>>>>>>> other\n";
-        let fault = read(text).unwrap_err();
-        assert_eq!((fault.line, &*fault.what), (Some(3), "unresolved merge conflict"));
+        let error = read(text).unwrap_err();
+        assert_eq!((error.line, &*error.message), (Some(3), "unresolved merge conflict"));
         // As UTF-16 without its mark reads.
-        let fault = read("a\0:\0 \x001\0").unwrap_err();
-        assert!(fault.remedy.contains("UTF-8"), "{fault:?}");
+        let error = read("a\0:\0 \x001\0").unwrap_err();
+        assert!(error.hint.contains("UTF-8"), "{error:?}");
     }
 
     #[test]
@@ -385,15 +393,15 @@ mod tests {
             let all = vec![format!("*a{}", i - 1); 10].join(",");
             bomb += &format!("a{i}: &a{i} [{all}]\n");
         }
-        let fault = read(&bomb).unwrap_err();
-        assert!(fault.what.contains("values"), "{fault:?}");
+        let error = read(&bomb).unwrap_err();
+        assert!(error.message.contains("values"), "{error:?}");
     }
 
     #[test]
     fn a_bomb_of_one_long_text_is_refused() {
         let bomb = format!("a: &a '{}'\nb: [{}]\n", "x".repeat(100_000), "*a,".repeat(1_000));
-        let fault = read(&bomb).unwrap_err();
-        assert!(fault.what.contains("values"), "{fault:?}");
+        let error = read(&bomb).unwrap_err();
+        assert!(error.message.contains("values"), "{error:?}");
     }
 
     #[test]
@@ -408,14 +416,14 @@ mod tests {
             ("a: [1\n", 2, "invalid YAML"),
             ("a: *nobody\n", 1, "invalid YAML"),
         ] {
-            let fault = read(text).unwrap_err();
-            assert_eq!(fault.line, Some(line), "{text:?}: {fault:?}");
-            assert!(fault.what.contains(word), "{text:?}: {fault:?}");
+            let error = read(text).unwrap_err();
+            assert_eq!(error.line, Some(line), "{text:?}: {error:?}");
+            assert!(error.message.contains(word), "{text:?}: {error:?}");
         }
         // The scanner looks ahead and has a bound of its own.
-        assert!(read(&"[".repeat(5_000)).unwrap_err().what.contains("limit exceeded"));
-        assert!(read(&"[".repeat(100)).unwrap_err().what.contains("nested"));
+        assert!(read(&"[".repeat(5_000)).unwrap_err().message.contains("limit exceeded"));
+        assert!(read(&"[".repeat(100)).unwrap_err().message.contains("nested"));
         let deep = "- ".repeat(5_000);
-        assert!(read(&deep).unwrap_err().what.contains("nested"));
+        assert!(read(&deep).unwrap_err().message.contains("nested"));
     }
 }

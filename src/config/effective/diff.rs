@@ -8,12 +8,12 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::base::RuleName;
-use crate::config::file::{Clean, File};
+use crate::config::file::{File, Yaml};
 use crate::config::plan::Plan;
 use crate::config::schema::walk::{for_each_text, join};
 use crate::config::schema::{self, Kind};
 use crate::config::written::{ContentHash, Written};
-use crate::config::{joined, schema_check, variables};
+use crate::config::{documents, schema_check, variables};
 
 /// The paths of the settings that differ. Added and removed rules are not included.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -77,18 +77,18 @@ pub(in crate::config) struct Parsed {
 impl Parsed {
     /// Parses the text again, which is cheaper than keeping the tree in memory between reloads.
     pub(in crate::config) fn of(written: &Written) -> Option<Parsed> {
-        let (mut tree, names) = joined::parse(written.source.texts()).ok()?;
+        let (mut tree, names) = documents::parse(written.source.texts()).ok()?;
         variables::fill(&mut tree, &|name| written.source.variable(name));
-        let (clean, ..) = schema_check::check(&tree, schema::FILE, names);
+        let (checked, ..) = schema_check::check(&tree, schema::FILE, names);
         let mut files: HashMap<_, Files> = HashMap::new();
-        for_each_text(&clean, |value| {
+        for_each_text(&checked, |value| {
             if matches!(value.kind, Kind::Path) {
                 let (rule, field) = split_rule(value.field);
                 let file = written.referenced_file(Path::new(value.text));
                 files.entry(rule).or_default().insert(field.to_owned(), file);
             }
         });
-        Some(Parsed { file: File::take(clean).ok()?, files })
+        Some(Parsed { file: File::take(checked).ok()?, files })
     }
 
     fn global_settings(&self, basis: Basis) -> Value {
@@ -103,7 +103,7 @@ impl Parsed {
         settings
     }
 
-    fn written_rule(&self, index: usize) -> &Clean {
+    fn written_rule(&self, index: usize) -> &Yaml {
         &self.file.written["rules"][index]
     }
 

@@ -2,25 +2,25 @@
 //! without secrets. It is made from the text again whenever somebody asks, and can be read as a
 //! configuration that means the same.
 
+mod defaults;
 pub mod diff;
-mod fill;
-mod hidden;
 mod overridden;
 mod render;
+mod secrets;
 mod walk;
 
 #[cfg(test)]
 pub(super) mod tests;
 
-use super::fault::Faults;
+use super::error::Faults;
 use super::file::File;
 use super::plan::Plan;
 use super::written::Written;
-use super::{joined, schema, schema_check, variables};
+use super::{documents, schema, schema_check, variables};
 
-use hidden::Hidden;
 pub use overridden::{BackendChange, OverriddenBackend};
 pub use render::Shown;
+use secrets::Secrets;
 use walk::{Mode, Walk};
 
 /// What is to be shown of a configuration.
@@ -52,18 +52,23 @@ fn show_with(
     revealed: bool,
 ) -> Result<Shown, String> {
     let Written { source, name, dir, .. } = &plan.written;
-    let faults = |faults| Faults::new(name, faults).to_string();
-    let (mut tree, files) = joined::parse(source.texts()).map_err(faults)?;
+    let errors = |errors| Faults::new(name, errors).to_string();
+    let (mut tree, files) = documents::parse(source.texts()).map_err(errors)?;
     let environment = |variable: &str| source.variable(variable);
-    let named = hidden::with_variables(&tree, &environment);
+    let named = secrets::with_variables(&tree, &environment);
     variables::fill(&mut tree, &environment);
-    let (clean, positions, _) = schema_check::check(&tree, schema::FILE, files);
-    let walk =
-        Walk { plan, positions: &positions, dir, hidden: Hidden::new(named, revealed), overridden };
-    let canonical = File::fill(clean.clone())?;
-    let defaults = File::fill(walk::without_values(&clean))?;
+    let (checked, positions, _) = schema_check::check(&tree, schema::FILE, files);
+    let walk = Walk {
+        plan,
+        positions: &positions,
+        dir,
+        hidden: Secrets::new(named, revealed),
+        overridden,
+    };
+    let canonical = File::fill(checked.clone())?;
+    let defaults = File::fill(walk::without_values(&checked))?;
     let mode = if options.changed { Mode::Changed } else { Mode::Full };
-    let mut root = walk.file(&clean, (&canonical, &defaults), mode);
+    let mut root = walk.file(&checked, (&canonical, &defaults), mode);
     if let Some(name) = &options.rule {
         let at = plan.rules.iter().position(|rule| *rule.name.0 == **name);
         let at = at.ok_or_else(|| {

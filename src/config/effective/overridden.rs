@@ -1,6 +1,6 @@
 //! Backends that operators have changed beside the file.
 
-use super::fill::rule_at;
+use super::defaults::rule_at;
 use super::render::{Content, Node};
 use crate::base::{Endpoint, RuleName};
 use crate::config::plan::Plan;

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use serde_json::{Map, Value};
 
 use crate::base::text::{masked, steers};
-use crate::config::file::{Clean, is_plain_text};
+use crate::config::file::{Yaml, is_plain_text};
 use crate::config::positions::Positions;
 use crate::config::yaml::Position;
 
@@ -33,9 +33,9 @@ enum Origin {
 #[derive(Clone, Debug)]
 pub(super) enum Content {
     /// A text, a number or a boolean.
-    Scalar(Clean),
+    Scalar(Yaml),
     /// What follows from other values: in YAML a remark.
-    Derived(Clean),
+    Derived(Yaml),
     /// A text that names variables, which may hold secrets.
     Variable(String),
     List(Vec<Node>),
@@ -228,13 +228,13 @@ fn flat(content: &Content) -> String {
     match content {
         Content::Scalar(value) | Content::Derived(value) => match value {
             // What looks like a variable is none any more.
-            Clean::String(text) => quoted(&text.replace("${", "$${")),
-            Clean::Number(number) => match number.as_f64() {
+            Yaml::String(text) => quoted(&text.replace("${", "$${")),
+            Yaml::Number(number) => match number.as_f64() {
                 // Unlike YAML's own formatting, this never uses an exponent, which a rate may not have.
                 Some(value) => value.to_string(),
                 None => number.to_string(),
             },
-            Clean::Bool(value) => value.to_string(),
+            Yaml::Bool(value) => value.to_string(),
             _ => "null".to_owned(),
         },
         Content::Variable(text) => quoted(text),
@@ -267,8 +267,8 @@ fn quoted(text: &str) -> String {
 }
 
 /// Times and sizes as people write them; the types of the file count in nanoseconds and bytes.
-fn friendly(value: Clean) -> Clean {
-    let Clean::String(text) = &value else { return value };
+fn friendly(value: Yaml) -> Yaml {
+    let Yaml::String(text) = &value else { return value };
     let nanoseconds = text.strip_suffix("ns").and_then(|number| number.parse::<u128>().ok());
     let units: &[(u128, &str)] = match nanoseconds {
         Some(0) => return "0s".into(),
@@ -291,7 +291,7 @@ fn friendly(value: Clean) -> Clean {
 }
 
 /// A share as people write it; the types of the file write a fraction, which nobody may.
-pub(super) fn percentage(fraction: &str) -> Clean {
+pub(super) fn percentage(fraction: &str) -> Yaml {
     match fraction.parse::<f64>() {
         Ok(share) => format!("{}%", (share * 1e5).round() / 1e3).into(),
         Err(_) => fraction.into(),

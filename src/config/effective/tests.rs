@@ -12,12 +12,12 @@ pub(in crate::config) fn assert_shown_alike(loaded: &Loaded) {
         for revealed in [true, false] {
             let shown = show_with(&loaded.plan, &options, &[], revealed).unwrap().to_yaml();
             let again = parse(&shown, "shown.yaml", &dir)
-                .unwrap_or_else(|faults| panic!("{faults}\nof what is shown:\n{shown}"));
+                .unwrap_or_else(|errors| panic!("{errors}\nof what is shown:\n{shown}"));
             if revealed {
                 assert_eq!(again.plan, loaded.plan, "{shown}");
                 // A default that is written out must not look like a mistake.
-                let known = |text: &str| loaded.warnings.iter().any(|known| known.what == text);
-                let new = again.warnings.iter().find(|warning| !known(&warning.what));
+                let known = |text: &str| loaded.warnings.iter().any(|known| known.message == text);
+                let new = again.warnings.iter().find(|warning| !known(&warning.message));
                 assert!(new.is_none(), "{new:?} of\n{shown}");
             }
         }
@@ -26,7 +26,7 @@ pub(in crate::config) fn assert_shown_alike(loaded: &Loaded) {
 
 fn plan(text: &str) -> Plan {
     parse(text, "lb.yaml", Path::new("/etc/tidegate"))
-        .unwrap_or_else(|faults| panic!("{faults}"))
+        .unwrap_or_else(|errors| panic!("{errors}"))
         .plan
 }
 
@@ -152,7 +152,7 @@ rules:
     };
     let read = |text: &str| {
         let read = parse_in(text, "lb.yaml", Path::new("/etc/tidegate"), &environment);
-        read.unwrap_or_else(|faults| panic!("{faults}\nof\n{text}")).plan
+        read.unwrap_or_else(|errors| panic!("{errors}\nof\n{text}")).plan
     };
     let plan = read(text);
     for changed in [false, true] {

@@ -3,11 +3,11 @@
 
 use std::path::{Path, absolute};
 
-use super::fill::{Fill, fill};
-use super::hidden::Hidden;
+use super::defaults::{Fill, fill};
 use super::overridden::{OverriddenBackend, with_overrides};
 use super::render::{Content, Node, percentage};
-use crate::config::file::{Clean, Mapping};
+use super::secrets::Secrets;
+use crate::config::file::{Mapping, Yaml};
 use crate::config::plan::Plan;
 use crate::config::positions::Positions;
 use crate::config::scalars::{boolean, is_word};
@@ -30,34 +30,34 @@ pub(super) struct Walk<'a> {
     pub(super) plan: &'a Plan,
     pub(super) positions: &'a Positions,
     pub(super) dir: &'a Path,
-    pub(super) hidden: Hidden,
+    pub(super) hidden: Secrets,
     pub(super) overridden: &'a [OverriddenBackend],
 }
 
 /// A value as the types of the file write it, and its default.
-type Filled<'a> = (&'a Clean, &'a Clean);
+type Filled<'a> = (&'a Yaml, &'a Yaml);
 
-/// `clean` with its sections and lists, and without what is written there.
-pub(super) fn without_values(clean: &Clean) -> Clean {
-    match clean {
-        Clean::Mapping(map) => {
+/// `checked` with its sections and lists, and without what is written there.
+pub(super) fn without_values(checked: &Yaml) -> Yaml {
+    match checked {
+        Yaml::Mapping(map) => {
             let sections =
                 map.iter().filter(|(_, value)| value.is_mapping() || value.is_sequence());
-            Clean::Mapping(
+            Yaml::Mapping(
                 sections.map(|(key, value)| (key.clone(), without_values(value))).collect(),
             )
         }
         // Each item keeps its place.
-        Clean::Sequence(items) => Clean::Sequence(items.iter().map(without_values).collect()),
-        _ => Clean::Null,
+        Yaml::Sequence(items) => Yaml::Sequence(items.iter().map(without_values).collect()),
+        _ => Yaml::Null,
     }
 }
 
 impl Walk<'_> {
     /// The whole file.
-    pub(super) fn file(&self, clean: &Clean, filled: Filled<'_>, mode: Mode) -> Node {
+    pub(super) fn file(&self, checked: &Yaml, filled: Filled<'_>, mode: Mode) -> Node {
         let empty = Mapping::new();
-        let written = clean.as_mapping().unwrap_or(&empty);
+        let written = checked.as_mapping().unwrap_or(&empty);
         Node::of(Content::Section(self.section(schema::FILE, written, filled, "", mode)))
     }
 
@@ -70,7 +70,7 @@ impl Walk<'_> {
         mode: Mode,
     ) -> Vec<(String, Node)> {
         // What is switched off has no defaults that matter.
-        let off = written.get("enabled") == Some(&Clean::Bool(false));
+        let off = written.get("enabled") == Some(&Yaml::Bool(false));
         let mode = if off { Mode::Written } else { mode };
         let mut shown = Vec::new();
         for key in keys {
@@ -83,7 +83,7 @@ impl Walk<'_> {
             };
             let field =
                 if at.is_empty() { key.name.to_owned() } else { format!("{at}.{}", key.name) };
-            let own = |filled: &Clean| filled.get(key.name).cloned().unwrap_or_default();
+            let own = |filled: &Yaml| filled.get(key.name).cloned().unwrap_or_default();
             let default = match fill(key.name, at, written, self.plan) {
                 Fill::Default => own(default),
                 Fill::Value(value) => value,
@@ -91,7 +91,7 @@ impl Walk<'_> {
                     shown.push((key.name.to_owned(), Node::default(Content::Derived(value))));
                     continue;
                 }
-                Fill::Derived(_) | Fill::Nothing => Clean::Null,
+                Fill::Derived(_) | Fill::Nothing => Yaml::Null,
             };
             let node = match written.get(key.name) {
                 Some(value) => self.written(kind, value, (&own(canonical), &default), &field, mode),
@@ -107,7 +107,7 @@ impl Walk<'_> {
     fn written(
         &self,
         kind: &'static Kind,
-        value: &Clean,
+        value: &Yaml,
         filled: Filled<'_>,
         at: &str,
         mode: Mode,
@@ -124,7 +124,7 @@ impl Walk<'_> {
                 | Kind::AnyOf(_, keys)
                 | Kind::Shorthand(keys)
                 | Kind::TextOr(_, keys),
-                Clean::Mapping(map),
+                Yaml::Mapping(map),
             ) => {
                 let entries = self.section(keys, map, filled, at, mode);
                 // A section that says only what holds anyway may mean something by being there.
@@ -135,12 +135,12 @@ impl Walk<'_> {
             }
             (
                 Kind::List(item) | Kind::NonEmptyList(item) | Kind::OneOrMore(item),
-                Clean::Sequence(items),
+                Yaml::Sequence(items),
             ) => {
                 let alone = items.len() == 1 && !self.positions.has(&format!("{at}[0]"));
-                let node = |(i, value): (usize, &Clean)| {
-                    let of = |list: &Clean| match list {
-                        Clean::Sequence(list) => list.get(i).cloned().unwrap_or_default(),
+                let node = |(i, value): (usize, &Yaml)| {
+                    let of = |list: &Yaml| match list {
+                        Yaml::Sequence(list) => list.get(i).cloned().unwrap_or_default(),
                         // One alone is not written as a list.
                         one => one.clone(),
                     };
@@ -151,23 +151,23 @@ impl Walk<'_> {
                 let items: Vec<Node> = items.iter().enumerate().map(node).collect();
                 Content::List(with_overrides(items, at, self.plan, self.overridden))
             }
-            (Kind::Map(_, item), Clean::Mapping(map)) => {
-                let entry = |(name, value): (&Clean, &Clean)| {
+            (Kind::Map(_, item), Yaml::Mapping(map)) => {
+                let entry = |(name, value): (&Yaml, &Yaml)| {
                     let name = name.as_str().unwrap_or_default();
-                    let nothing = (&Clean::Null, &Clean::Null);
+                    let nothing = (&Yaml::Null, &Yaml::Null);
                     let node = self.written(item, value, nothing, &format!("{at}.{name}"), mode)?;
                     Some((name.to_owned(), node))
                 };
                 Content::Section(map.iter().filter_map(entry).collect())
             }
-            (Kind::Pairs(..) | Kind::PairsOfMore(..), Clean::Mapping(map)) => {
-                let entry = |(name, value): (&Clean, &Clean)| {
+            (Kind::Pairs(..) | Kind::PairsOfMore(..), Yaml::Mapping(map)) => {
+                let entry = |(name, value): (&Yaml, &Yaml)| {
                     let name = name.as_str()?;
                     let at = format!("{at}.{name}");
                     let node = match value {
-                        Clean::Sequence(values) => {
+                        Yaml::Sequence(values) => {
                             let values = values.iter().enumerate();
-                            let one = |(i, value): (usize, &Clean)| {
+                            let one = |(i, value): (usize, &Yaml)| {
                                 Some(self.header(name, value.as_str()?, &format!("{at}[{i}]")))
                             };
                             Node::of(Content::List(values.filter_map(one).collect()))
@@ -180,7 +180,7 @@ impl Walk<'_> {
             }
             (_, scalar) => match (self.named(at), scalar) {
                 (Some(named), _) => Content::Variable(self.text(kind, named, scalar, at)),
-                (None, Clean::String(text)) => {
+                (None, Yaml::String(text)) => {
                     Content::Scalar(self.text(kind, text, scalar, at).into())
                 }
                 (None, other) => Content::Scalar(other.clone()),
@@ -203,7 +203,7 @@ impl Walk<'_> {
     }
 
     /// What may be shown of `text`, which comes to `value`.
-    fn text(&self, kind: &'static Kind, text: &str, value: &Clean, at: &str) -> String {
+    fn text(&self, kind: &'static Kind, text: &str, value: &Yaml, at: &str) -> String {
         match kind {
             Kind::Secret(_) => self.hidden.hide(text),
             Kind::Path => self.path(text, value.as_str().unwrap_or_default(), at),
@@ -223,24 +223,24 @@ impl Walk<'_> {
     fn item(
         &self,
         kind: &'static Kind,
-        value: &Clean,
+        value: &Yaml,
         filled: Filled<'_>,
         at: &str,
         mode: Mode,
     ) -> Node {
         let node = self.written(kind, value, filled, at, mode);
         let node = node.or_else(|| self.written(kind, value, filled, at, Mode::Written));
-        node.unwrap_or_else(|| Node::of(Content::Scalar(Clean::Null)))
+        node.unwrap_or_else(|| Node::of(Content::Scalar(Yaml::Null)))
     }
 
     /// `None`: without a value there is nothing to write.
-    fn default(&self, kind: &'static Kind, value: &Clean, at: &str) -> Option<Node> {
+    fn default(&self, kind: &'static Kind, value: &Yaml, at: &str) -> Option<Node> {
         let content = match (kind, value) {
-            (_, Clean::Null) => return None,
-            (_, Clean::Sequence(items)) if items.is_empty() => return None,
+            (_, Yaml::Null) => return None,
+            (_, Yaml::Sequence(items)) if items.is_empty() => return None,
             (
                 Kind::Section(keys) | Kind::AnyOf(_, keys) | Kind::Shorthand(keys),
-                Clean::Mapping(_),
+                Yaml::Mapping(_),
             ) => {
                 let entries = self.section(keys, &Mapping::new(), (value, value), at, Mode::Full);
                 if entries.is_empty() {
@@ -248,12 +248,12 @@ impl Walk<'_> {
                 }
                 Content::Section(entries)
             }
-            (_, Clean::Mapping(_)) => return None,
-            (_, Clean::Sequence(items)) => {
+            (_, Yaml::Mapping(_)) => return None,
+            (_, Yaml::Sequence(items)) => {
                 let items = items.iter().cloned();
                 Content::List(items.map(|item| Node::of(Content::Scalar(item))).collect())
             }
-            (Kind::Ratio, Clean::String(fraction)) => Content::Scalar(percentage(fraction)),
+            (Kind::Ratio, Yaml::String(fraction)) => Content::Scalar(percentage(fraction)),
             (_, scalar) => Content::Scalar(scalar.clone()),
         };
         Some(Node::default(content))

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{BackendTls, Items, Text, seconds};
+use super::{BackendTls, Items, Scalar, seconds};
 use crate::config::url::Url;
 
 /// Of a rule, or of a route in place of the rule's.
@@ -15,9 +15,9 @@ pub(in crate::config) struct Auth {
     pub(in crate::config) enabled: bool,
     pub(in crate::config) basic: Option<PathBuf>,
     pub(in crate::config) realm: Option<String>,
-    pub(in crate::config) forward: Option<Text<Url>>,
+    pub(in crate::config) forward: Option<Scalar<Url>>,
     pub(in crate::config) tls: Option<BackendTls>,
-    pub(in crate::config) timeout: Text<Duration>,
+    pub(in crate::config) timeout: Scalar<Duration>,
     pub(in crate::config) backend_headers: Items<String>,
     pub(in crate::config) client_headers: Items<String>,
     pub(in crate::config) user_header: Option<String>,

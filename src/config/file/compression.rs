@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Items, Text};
+use super::{Items, Scalar};
 use crate::config::scalars::Size;
 use crate::http::compression::{Coding, CompressionPlan};
 
@@ -12,7 +12,7 @@ use crate::http::compression::{Coding, CompressionPlan};
 pub(in crate::config) struct Compression {
     pub(in crate::config) enabled: bool,
     pub(in crate::config) algorithms: Items<Algorithm>,
-    pub(in crate::config) min_size: Text<Size>,
+    pub(in crate::config) min_size: Scalar<Size>,
     /// `None`: what is worth it.
     pub(in crate::config) types: Option<Items<String>>,
 }
@@ -30,7 +30,7 @@ impl Default for Compression {
         Compression {
             enabled: true,
             algorithms: plan.codings.into_iter().map(|coding| Some(coding.into())).collect(),
-            min_size: Text(Size(plan.min_size)),
+            min_size: Scalar(Size(plan.min_size)),
             types: None,
         }
     }

@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize, Serializer};
 use super::{
     Access, Auth, Authorization, Backend, BackendConnectionLimit, BackendQueue, BackendTls,
     Balance, BandwidthLimit, CircuitBreaker, Compression, ConnectionLimit, HealthCheck, Items,
-    Outlier, RateLimit, ServerName, Sticky, Text, one_alone,
+    Outlier, RateLimit, Scalar, ServerName, Sticky, single_or_list,
 };
 use crate::base::Ratio;
-use crate::config::scalars::{RepeatedMethod, RetryCause, Size};
+use crate::config::scalars::{RetryCause, RetryMethod, Size};
 use crate::http::retry::RetryPlan;
 use crate::proxy::http_plan::HttpOptions;
 use crate::upstream;
@@ -52,12 +52,12 @@ pub(in crate::config) struct Http {
     pub(in crate::config) backend_reuse: Option<BackendReuse>,
     pub(in crate::config) backend_protocol: Option<BackendProtocol>,
     /// 0: any.
-    pub(in crate::config) max_body: Option<Text<Size>>,
-    pub(in crate::config) max_header: Option<Text<Size>>,
-    pub(in crate::config) header_timeout: Option<Text<Duration>>,
-    pub(in crate::config) request_timeout: Option<Text<Duration>>,
-    pub(in crate::config) first_byte_timeout: Option<Text<Duration>>,
-    pub(in crate::config) keep_alive: Option<Text<Duration>>,
+    pub(in crate::config) max_body: Option<Scalar<Size>>,
+    pub(in crate::config) max_header: Option<Scalar<Size>>,
+    pub(in crate::config) header_timeout: Option<Scalar<Duration>>,
+    pub(in crate::config) request_timeout: Option<Scalar<Duration>>,
+    pub(in crate::config) first_byte_timeout: Option<Scalar<Duration>>,
+    pub(in crate::config) keep_alive: Option<Scalar<Duration>>,
     pub(in crate::config) max_streams: Option<u32>,
     pub(in crate::config) allow_methods: Option<Items<String>>,
     pub(in crate::config) forwarded_headers: Option<Items<String>>,
@@ -71,12 +71,12 @@ impl From<HttpOptions> for Http {
             path: Some(path),
             backend_reuse: Some(reuse),
             backend_protocol: Some(BackendProtocol::H1),
-            max_body: Some(Text(Size(options.max_body.unwrap_or(0)))),
-            max_header: Some(Text(Size(options.max_header as u64))),
-            header_timeout: Some(Text(options.header_timeout)),
-            request_timeout: Some(Text(options.request_timeout)),
-            first_byte_timeout: Some(Text(options.first_byte_timeout)),
-            keep_alive: Some(Text(options.keep_alive)),
+            max_body: Some(Scalar(Size(options.max_body.unwrap_or(0)))),
+            max_header: Some(Scalar(Size(options.max_header as u64))),
+            header_timeout: Some(Scalar(options.header_timeout)),
+            request_timeout: Some(Scalar(options.request_timeout)),
+            first_byte_timeout: Some(Scalar(options.first_byte_timeout)),
+            keep_alive: Some(Scalar(options.keep_alive)),
             max_streams: Some(options.max_streams),
             allow_methods: Some(options.allow_methods.into_iter().map(Some).collect()),
             forwarded_headers: Some(
@@ -137,15 +137,15 @@ pub(in crate::config) struct Route {
     pub(in crate::config) health_check: Option<HealthCheck>,
     pub(in crate::config) outlier: Option<Outlier>,
     pub(in crate::config) circuit_breaker: Option<CircuitBreaker>,
-    pub(in crate::config) panic_threshold: Option<Text<Ratio>>,
-    pub(in crate::config) slow_start: Option<Text<Duration>>,
-    pub(in crate::config) connect_timeout: Option<Text<Duration>>,
+    pub(in crate::config) panic_threshold: Option<Scalar<Ratio>>,
+    pub(in crate::config) slow_start: Option<Scalar<Duration>>,
+    pub(in crate::config) connect_timeout: Option<Scalar<Duration>>,
     pub(in crate::config) connect_attempts: Option<u32>,
     pub(in crate::config) backend_connection_limit: Option<BackendConnectionLimit>,
     pub(in crate::config) backend_queue: Option<BackendQueue>,
     /// Disabled: none, though the rule has some.
     pub(in crate::config) backend_tls: Option<BackendTls>,
-    #[serde(serialize_with = "one_alone")]
+    #[serde(serialize_with = "single_or_list")]
     pub(in crate::config) rate_limit: Items<RateLimit>,
     pub(in crate::config) connection_limit: ConnectionLimit,
     pub(in crate::config) bandwidth_limit: Option<BandwidthLimit>,
@@ -167,11 +167,11 @@ pub(in crate::config) struct Route {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(in crate::config) struct Retries {
-    pub(in crate::config) on: Items<Text<RetryCause>>,
+    pub(in crate::config) on: Items<Scalar<RetryCause>>,
     pub(in crate::config) attempts: u32,
-    pub(in crate::config) per_try_timeout: Text<Duration>,
-    pub(in crate::config) budget: Text<Ratio>,
-    pub(in crate::config) methods: Items<Text<RepeatedMethod>>,
+    pub(in crate::config) per_try_timeout: Scalar<Duration>,
+    pub(in crate::config) budget: Scalar<Ratio>,
+    pub(in crate::config) methods: Items<Scalar<RetryMethod>>,
 }
 
 impl Default for Retries {
@@ -180,11 +180,11 @@ impl Default for Retries {
         let statuses = plan.statuses.iter().map(|(from, to)| RetryCause::Statuses(*from, *to));
         let causes = [RetryCause::Connect, RetryCause::Refused].into_iter().chain(statuses);
         Retries {
-            on: causes.map(|cause| Some(Text(cause))).collect(),
+            on: causes.map(|cause| Some(Scalar(cause))).collect(),
             attempts: plan.attempts,
-            per_try_timeout: Text(plan.per_try_timeout),
-            budget: Text(plan.budget),
-            methods: vec![Some(Text(RepeatedMethod::Idempotent))],
+            per_try_timeout: Scalar(plan.per_try_timeout),
+            budget: Scalar(plan.budget),
+            methods: vec![Some(Scalar(RetryMethod::Idempotent))],
         }
     }
 }
@@ -192,31 +192,31 @@ impl Default for Retries {
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(in crate::config) struct Match {
-    #[serde(serialize_with = "one_alone")]
+    #[serde(serialize_with = "single_or_list")]
     pub(in crate::config) host: Items<ServerName>,
-    #[serde(serialize_with = "one_alone")]
+    #[serde(serialize_with = "single_or_list")]
     pub(in crate::config) path: Items<String>,
-    #[serde(serialize_with = "one_alone")]
+    #[serde(serialize_with = "single_or_list")]
     pub(in crate::config) path_prefix: Items<String>,
-    #[serde(serialize_with = "one_alone")]
+    #[serde(serialize_with = "single_or_list")]
     pub(in crate::config) path_regex: Items<String>,
     pub(in crate::config) method: Items<String>,
-    pub(in crate::config) headers: BTreeMap<String, FieldValues>,
+    pub(in crate::config) headers: BTreeMap<String, HeaderValues>,
 }
 
 /// The values that a header may have.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(untagged)]
-pub(in crate::config) enum FieldValues {
+pub(in crate::config) enum HeaderValues {
     One(String),
     Any(Items<String>),
 }
 
-impl FieldValues {
+impl HeaderValues {
     pub(in crate::config) fn all(&self) -> Vec<String> {
         match self {
-            FieldValues::One(value) => vec![value.clone()],
-            FieldValues::Any(values) => values.iter().flatten().cloned().collect(),
+            HeaderValues::One(value) => vec![value.clone()],
+            HeaderValues::Any(values) => values.iter().flatten().cloned().collect(),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use super::{BackendQueue, Items, Text};
+use super::{BackendQueue, Items, Scalar};
 use crate::config::scalars::Size;
 use crate::traffic;
 
@@ -22,14 +22,14 @@ pub(in crate::config) struct RateLimit {
     #[serde(rename = "type")]
     pub(in crate::config) kind: Option<LimitKind>,
     pub(in crate::config) limit: Option<u32>,
-    pub(in crate::config) window: Option<Text<Duration>>,
+    pub(in crate::config) window: Option<Scalar<Duration>>,
     pub(in crate::config) scope: Option<Scope>,
     pub(in crate::config) key: LimitKey,
     pub(in crate::config) action: Action,
     pub(in crate::config) delay_queue: Option<u32>,
-    pub(in crate::config) delay_max: Option<Text<Duration>>,
+    pub(in crate::config) delay_max: Option<Scalar<Duration>>,
     pub(in crate::config) ipv6_prefix: u8,
-    pub(in crate::config) exempt: Items<Text<IpNet>>,
+    pub(in crate::config) exempt: Items<Scalar<IpNet>>,
     pub(in crate::config) shadow: bool,
     pub(in crate::config) max_keys: u32,
     pub(in crate::config) consistency: Consistency,
@@ -200,13 +200,13 @@ impl Default for BandwidthLimit {
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(in crate::config) struct Rates {
-    pub(in crate::config) upload_per_sec: Option<Text<Size>>,
-    pub(in crate::config) download_per_sec: Option<Text<Size>>,
+    pub(in crate::config) upload_per_sec: Option<Scalar<Size>>,
+    pub(in crate::config) download_per_sec: Option<Scalar<Size>>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(in crate::config) struct Access {
-    pub(in crate::config) allow: Items<Text<IpNet>>,
-    pub(in crate::config) deny: Items<Text<IpNet>>,
+    pub(in crate::config) allow: Items<Scalar<IpNet>>,
+    pub(in crate::config) deny: Items<Scalar<IpNet>>,
 }

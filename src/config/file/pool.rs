@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{BackendTls, Items, Scope, ServerName, Text, is_false, seconds};
+use super::{BackendTls, Items, Scalar, Scope, ServerName, is_false, seconds};
 use crate::base::Ratio;
 use crate::config::scalars::{BackendAddress, Statuses};
 use crate::health::{BreakerPlan, CheckPlan, OutlierPlan};
@@ -24,7 +24,7 @@ pub(in crate::config) enum Balance {
 #[serde(default, deny_unknown_fields)]
 pub(in crate::config) struct Backend {
     /// `None`: refused.
-    pub(in crate::config) address: Option<Text<BackendAddress>>,
+    pub(in crate::config) address: Option<Scalar<BackendAddress>>,
     pub(in crate::config) weight: u32,
     pub(in crate::config) backup: bool,
     pub(in crate::config) max_connections: Option<u32>,
@@ -50,14 +50,14 @@ impl Default for Backend {
 pub(in crate::config) struct HealthCheck {
     #[serde(rename = "type")]
     pub(in crate::config) kind: CheckType,
-    pub(in crate::config) interval: Text<Duration>,
-    pub(in crate::config) timeout: Text<Duration>,
+    pub(in crate::config) interval: Scalar<Duration>,
+    pub(in crate::config) timeout: Scalar<Duration>,
     pub(in crate::config) rise: u32,
     pub(in crate::config) fall: u32,
     pub(in crate::config) port: Option<u16>,
     pub(in crate::config) path: Option<String>,
     pub(in crate::config) host: Option<String>,
-    pub(in crate::config) expect_status: Option<Items<Text<Statuses>>>,
+    pub(in crate::config) expect_status: Option<Items<Scalar<Statuses>>>,
     pub(in crate::config) expect_body: Option<String>,
     // Left out where they say nothing: released versions do not know them, and come to the same digest.
     #[serde(skip_serializing_if = "OnDown::is_default")]
@@ -81,8 +81,8 @@ impl Default for HealthCheck {
         let plan = CheckPlan::default();
         HealthCheck {
             kind: CheckType::Tcp,
-            interval: Text(plan.interval),
-            timeout: Text(plan.timeout),
+            interval: Scalar(plan.interval),
+            timeout: Scalar(plan.timeout),
             rise: plan.rise,
             fall: plan.fall,
             port: None,
@@ -131,14 +131,14 @@ pub(in crate::config) enum CheckType {
 #[serde(default, deny_unknown_fields)]
 pub(in crate::config) struct Outlier {
     pub(in crate::config) failures: u32,
-    pub(in crate::config) eject_for: Text<Duration>,
-    pub(in crate::config) max_ejected: Text<Ratio>,
+    pub(in crate::config) eject_for: Scalar<Duration>,
+    pub(in crate::config) max_ejected: Scalar<Ratio>,
 }
 
 impl Default for Outlier {
     fn default() -> Self {
         let OutlierPlan { failures, eject_for, max_ejected } = OutlierPlan::default();
-        Outlier { failures, eject_for: Text(eject_for), max_ejected: Text(max_ejected) }
+        Outlier { failures, eject_for: Scalar(eject_for), max_ejected: Scalar(max_ejected) }
     }
 }
 
@@ -146,11 +146,11 @@ impl Default for Outlier {
 #[serde(default, deny_unknown_fields)]
 pub(in crate::config) struct CircuitBreaker {
     pub(in crate::config) failures: u32,
-    pub(in crate::config) open_for: Text<Duration>,
+    pub(in crate::config) open_for: Scalar<Duration>,
     pub(in crate::config) max_requests: Option<u32>,
-    pub(in crate::config) error_rate: Option<Text<Ratio>>,
+    pub(in crate::config) error_rate: Option<Scalar<Ratio>>,
     pub(in crate::config) min_requests: u32,
-    pub(in crate::config) max_latency: Option<Text<Duration>>,
+    pub(in crate::config) max_latency: Option<Scalar<Duration>>,
 }
 
 impl Default for CircuitBreaker {
@@ -158,7 +158,7 @@ impl Default for CircuitBreaker {
         let plan = BreakerPlan::default();
         CircuitBreaker {
             failures: plan.failures,
-            open_for: Text(plan.open_for),
+            open_for: Scalar(plan.open_for),
             max_requests: None,
             error_rate: None,
             min_requests: plan.min_requests,
@@ -184,7 +184,7 @@ pub(in crate::config) struct BackendConnectionLimit {
 #[serde(default, deny_unknown_fields)]
 pub(in crate::config) struct BackendQueue {
     pub(in crate::config) size: u32,
-    pub(in crate::config) timeout: Text<Duration>,
+    pub(in crate::config) timeout: Scalar<Duration>,
 }
 
 impl Default for BackendQueue {

@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use super::{
     Access, Auth, Authorization, Backend, BackendConnectionLimit, BackendQueue, BackendTls,
     Balance, BandwidthLimit, CircuitBreaker, Compression, ConnectionLimit, ErrorPages, Headers,
-    HealthCheck, Http, Items, Outlier, ProxyProtocol, RateLimit, Retries, Route, Sticky, Text, Tls,
-    names, one_alone, seconds,
+    HealthCheck, Http, Items, Outlier, ProxyProtocol, RateLimit, Retries, Route, Scalar, Sticky,
+    Tls, names, seconds, single_or_list,
 };
 use crate::base::Ratio;
 use crate::upstream::PoolPlan;
@@ -19,7 +19,7 @@ use crate::upstream::PoolPlan;
 #[serde(default, deny_unknown_fields)]
 pub(in crate::config) struct Rule {
     pub(in crate::config) name: Option<String>,
-    pub(in crate::config) listen: Items<Text<SocketAddr>>,
+    pub(in crate::config) listen: Items<Scalar<SocketAddr>>,
     pub(in crate::config) protocol: Protocol,
     pub(in crate::config) balance: Balance,
     /// `None`: not written, or refused.
@@ -28,15 +28,15 @@ pub(in crate::config) struct Rule {
     pub(in crate::config) outlier: Outlier,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::config) circuit_breaker: Option<CircuitBreaker>,
-    pub(in crate::config) panic_threshold: Text<Ratio>,
-    pub(in crate::config) slow_start: Text<Duration>,
-    pub(in crate::config) connect_timeout: Text<Duration>,
+    pub(in crate::config) panic_threshold: Scalar<Ratio>,
+    pub(in crate::config) slow_start: Scalar<Duration>,
+    pub(in crate::config) connect_timeout: Scalar<Duration>,
     pub(in crate::config) connect_attempts: u32,
-    pub(in crate::config) idle_timeout: Text<Duration>,
+    pub(in crate::config) idle_timeout: Scalar<Duration>,
     pub(in crate::config) backend_connection_limit: Option<BackendConnectionLimit>,
     pub(in crate::config) backend_queue: BackendQueue,
     /// In an HTTP rule any number.
-    #[serde(serialize_with = "one_alone")]
+    #[serde(serialize_with = "single_or_list")]
     pub(in crate::config) rate_limit: Items<RateLimit>,
     pub(in crate::config) connection_limit: ConnectionLimit,
     pub(in crate::config) bandwidth_limit: Option<BandwidthLimit>,
@@ -80,9 +80,9 @@ impl Default for Rule {
             health_check: HealthCheck::default(),
             outlier: Outlier::default(),
             circuit_breaker: None,
-            panic_threshold: Text(pool.panic_threshold),
-            slow_start: Text(pool.slow_start),
-            connect_timeout: Text(pool.connect_timeout),
+            panic_threshold: Scalar(pool.panic_threshold),
+            slow_start: Scalar(pool.slow_start),
+            connect_timeout: Scalar(pool.connect_timeout),
             connect_attempts: pool.connect_attempts,
             idle_timeout: seconds(600),
             backend_connection_limit: None,

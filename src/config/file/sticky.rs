@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ServerName, Text, seconds};
+use super::{Scalar, ServerName, seconds};
 use crate::http::cookie;
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -13,7 +13,7 @@ pub(in crate::config) struct Sticky {
     pub(in crate::config) by: StickyBy,
     pub(in crate::config) name: String,
     /// 0: as long as the client runs.
-    pub(in crate::config) ttl: Text<Duration>,
+    pub(in crate::config) ttl: Scalar<Duration>,
     pub(in crate::config) path: String,
     pub(in crate::config) domain: Option<ServerName>,
     pub(in crate::config) secure: Option<bool>,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Items, Text, seconds};
+use super::{Items, Scalar, seconds};
 use crate::base::Endpoint;
 use crate::traffic::{self, ShorthandError, parse_short};
 
@@ -40,7 +40,7 @@ pub(in crate::config) struct Tls {
     pub(in crate::config) client_crl: Option<PathBuf>,
     pub(in crate::config) min_version: Option<MinVersion>,
     pub(in crate::config) alpn: Items<String>,
-    pub(in crate::config) handshake_timeout: Text<Duration>,
+    pub(in crate::config) handshake_timeout: Scalar<Duration>,
     pub(in crate::config) routes: Items<TlsRoute>,
 }
 
@@ -101,7 +101,7 @@ pub(in crate::config) struct Certificate {
 pub(in crate::config) struct TlsRoute {
     pub(in crate::config) server_name: Option<ServerName>,
     pub(in crate::config) alpn: Items<String>,
-    pub(in crate::config) backends: Items<Text<Endpoint>>,
+    pub(in crate::config) backends: Items<Scalar<Endpoint>>,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -164,7 +164,7 @@ pub(in crate::config) struct AuthorizationRule {
     /// `None`: refused; the same for `action`.
     pub(in crate::config) identity: Option<String>,
     pub(in crate::config) action: Option<Permission>,
-    pub(in crate::config) backend: Option<Text<Endpoint>>,
+    pub(in crate::config) backend: Option<Scalar<Endpoint>>,
     pub(in crate::config) route: Option<ServerName>,
 }
 
@@ -175,7 +175,7 @@ enum WrittenRule {
     Long {
         identity: Option<String>,
         action: Option<Permission>,
-        backend: Option<Text<Endpoint>>,
+        backend: Option<Scalar<Endpoint>>,
         route: Option<ServerName>,
     },
 }
@@ -191,7 +191,7 @@ impl TryFrom<WrittenRule> for AuthorizationRule {
                     traffic::Permission::Allow => Permission::Allow,
                     traffic::Permission::Deny => Permission::Deny,
                 }),
-                backend: rule.backend.map(Text),
+                backend: rule.backend.map(Scalar),
                 route: None,
             }),
             WrittenRule::Long { identity, action, backend, route } => {

@@ -5,7 +5,7 @@
 
 use serde_json::{Value, json};
 
-use crate::config::fault::Problem;
+use crate::config::error::Problem;
 
 pub(super) type Parser = fn(&str) -> Result<(), Problem>;
 

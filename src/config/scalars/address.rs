@@ -6,7 +6,7 @@ use ipnet::IpNet;
 
 use super::{ConfigScalar, is_word};
 use crate::base::{Endpoint, EndpointError, Host};
-use crate::config::fault::{Problem, quote};
+use crate::config::error::{Problem, quote};
 
 impl ConfigScalar for SocketAddr {
     /// `0.0.0.0:8080`, `[::]:8080`, `:8080` or `8080` (all IPv4), `localhost:8080`; port 0 lets the
@@ -27,13 +27,13 @@ impl ConfigScalar for SocketAddr {
         if let Some(addr) = known {
             return Ok(addr.into());
         }
-        let what = format!("{} is not a valid listen address", quote(text));
-        let remedy = match (with_brackets(text), text.parse::<IpAddr>()) {
+        let message = format!("{} is not a valid listen address", quote(text));
+        let hint = match (with_brackets(text), text.parse::<IpAddr>()) {
             (Some(address), _) => format!("write `{address}` in quotes"),
             (None, Ok(ip)) => format!("add a port: `{}`", SocketAddr::new(ip, 8080)),
             _ => "write an IP address and a port: `0.0.0.0:8080` or `[::]:8080`".to_owned(),
         };
-        Err(Problem::new(what, remedy))
+        Err(Problem::new(message, hint))
     }
 
     fn canonical(&self) -> String {
@@ -48,8 +48,8 @@ impl ConfigScalar for Endpoint {
         if let Some(address) = with_brackets(text) {
             // The address may be wrong for a second reason, such as `[::]:80`.
             Endpoint::parse(&address.to_string())?;
-            let what = format!("{} is an IPv6 address without brackets", quote(text));
-            return Err(Problem::new(what, format!("write `{address}` in quotes")));
+            let message = format!("{} is an IPv6 address without brackets", quote(text));
+            return Err(Problem::new(message, format!("write `{address}` in quotes")));
         }
         let endpoint = text.parse::<Endpoint>().map_err(|error| match error {
             EndpointError::NoPort(_) => Problem::new(
@@ -65,16 +65,16 @@ impl ConfigScalar for Endpoint {
             ),
         })?;
         if endpoint.port == 0 {
-            let what = format!("{} has port 0, which cannot be connected to", quote(text));
-            return Err(Problem::new(what, port_wanted));
+            let message = format!("{} has port 0, which cannot be connected to", quote(text));
+            return Err(Problem::new(message, port_wanted));
         }
         if let Host::Ip(ip) = endpoint.host
             && ip.is_unspecified()
         {
-            let what =
+            let message =
                 format!("{} is a wildcard address, which cannot be connected to", quote(text));
             return Err(Problem::new(
-                what,
+                message,
                 format!("write `127.0.0.1:{}` for this host", endpoint.port),
             ));
         }
@@ -105,19 +105,20 @@ impl ConfigScalar for BackendAddress {
             "http" => (Some(false), Some(80)),
             "https" => (Some(true), Some(443)),
             _ => {
-                let what = format!("{} has an unsupported scheme", quote(text));
+                let message = format!("{} has an unsupported scheme", quote(text));
                 // Keep the encryption that the scheme asks for.
                 let uses_tls = ["grpcs", "wss", "tls", "ssl"].iter().any(|s| is_word(scheme, s));
                 let prefix = if uses_tls { "https://" } else { "" };
                 let address = rest.split(['/', '?', '#']).next().unwrap_or(rest);
-                return Err(Problem::new(what, backend_hint(&format!("{prefix}{address}"))));
+                return Err(Problem::new(message, backend_hint(&format!("{prefix}{address}"))));
             }
         };
         if let Some((address, _)) = rest.split_once(['/', '?', '#']) {
-            let what = format!("{} has a path, which a backend address cannot have", quote(text));
+            let message =
+                format!("{} has a path, which a backend address cannot have", quote(text));
             let hint = backend_hint(&format!("{scheme}://{address}"));
-            let remedy = format!("{hint}; use `rewrite_prefix` to change request paths");
-            return Err(Problem::new(what, remedy));
+            let hint = format!("{hint}; use `rewrite_prefix` to change request paths");
+            return Err(Problem::new(message, hint));
         }
         let bare = rest.ends_with(']') || !rest.contains(':');
         let endpoint = match port {
@@ -178,8 +179,8 @@ mod tests {
             assert_eq!(addr(port), "0.0.0.0:8080", "{port}");
         }
         assert_eq!(addr("localhost:80"), "127.0.0.1:80");
-        let remedy = |text| SocketAddr::read(text).unwrap_err().remedy;
-        assert!(remedy("::1").contains("`[::1]:8080`"));
+        let hint = |text| SocketAddr::read(text).unwrap_err().hint;
+        assert!(hint("::1").contains("`[::1]:8080`"));
         for wrong in ["", ":", ":x", "app:80", "70000", "::8080:"] {
             assert!(SocketAddr::read(wrong).is_err(), "{wrong}");
         }
@@ -191,7 +192,7 @@ mod tests {
         assert_eq!(read("tcp://a:1"), Ok(("a:1".to_owned(), None)));
         assert_eq!(read("http://a"), Ok(("a:80".to_owned(), Some(false))));
         assert_eq!(read("HTTPS://[::1]"), Ok(("[::1]:443".to_owned(), Some(true))));
-        assert!(read("http://a:1/").unwrap_err().remedy.contains("`http://a:1`"));
+        assert!(read("http://a:1/").unwrap_err().hint.contains("`http://a:1`"));
         for wrong in ["tcp://a", "udp://a:1", "http://", "http://a:0", "://a:1"] {
             assert!(read(wrong).is_err(), "{wrong}");
         }

@@ -1,6 +1,6 @@
 //! Texts with bytes that cannot be written.
 
-use crate::config::fault::{Problem, quote};
+use crate::config::error::{Problem, quote};
 
 /// The bytes of a text in which `\r`, `\n`, `\t`, `\0`, `\\` and `\x00` to `\xff` stand for what
 /// cannot be written.
@@ -23,11 +23,11 @@ pub(in crate::config) fn unescape(text: &str) -> Result<Vec<u8>, Problem> {
             }
             other => {
                 let escape: String = ['\\'].into_iter().chain(other).collect();
-                let remedy =
+                let hint =
                     r"write `\r`, `\n`, `\t`, `\0`, `\\`, or two hex digits after `\x`: `\x1f`";
                 return Err(Problem::new(
                     format!("{} is not a valid escape sequence", quote(&escape)),
-                    remedy,
+                    hint,
                 ));
             }
         };
@@ -54,7 +54,7 @@ mod tests {
         assert_eq!(unescape(r"\x00\xfF\0\t\\x41é").unwrap(), b"\x00\xff\0\t\\x41\xc3\xa9");
         for wrong in [r"\q", r"\x4", r"\xg0", r"a\", r"\x+1", r"\xé"] {
             let problem = unescape(wrong).unwrap_err();
-            assert!(problem.what.contains("is not a valid escape"), "{wrong}: {problem:?}");
+            assert!(problem.message.contains("is not a valid escape"), "{wrong}: {problem:?}");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! What HTTP has words for: statuses, methods, and failures after which a request is sent again.
 
 use super::{ConfigScalar, is_word};
-use crate::config::fault::{Problem, quote};
+use crate::config::error::{Problem, quote};
 use crate::http::grpc::GrpcStatus;
 
 /// Inclusive ranges of HTTP status codes.
@@ -60,7 +60,7 @@ impl RetryCause {
 }
 
 impl ConfigScalar for RetryCause {
-    /// `connect`, `refused`, `503`, `500-599`, `5xx`, `unavailable`.
+    /// `connect`, `rejected`, `503`, `500-599`, `5xx`, `unavailable`.
     fn parse(text: &str) -> Result<Self, Problem> {
         let mut failures = GrpcStatus::ALL.into_iter().filter(|status| *status != GrpcStatus::Ok);
         if let Some(status) = failures.find(|status| is_word(text, &status.name().to_lowercase())) {
@@ -93,7 +93,7 @@ impl ConfigScalar for RetryCause {
 
 /// Methods by which requests may be repeated.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::config) enum RepeatedMethod {
+pub(in crate::config) enum RetryMethod {
     /// Those that HTTP calls idempotent.
     Idempotent,
     /// Any.
@@ -102,20 +102,20 @@ pub(in crate::config) enum RepeatedMethod {
     One(String),
 }
 
-impl ConfigScalar for RepeatedMethod {
+impl ConfigScalar for RetryMethod {
     /// `idempotent`, `all`, `GET`.
     fn parse(text: &str) -> Result<Self, Problem> {
         let is_upper = |byte: u8| byte.is_ascii_uppercase() || b"-_".contains(&byte);
         match text {
-            _ if is_word(text, "idempotent") => Ok(RepeatedMethod::Idempotent),
-            _ if is_word(text, "all") => Ok(RepeatedMethod::All),
+            _ if is_word(text, "idempotent") => Ok(RetryMethod::Idempotent),
+            _ if is_word(text, "all") => Ok(RetryMethod::All),
             _ if !text.is_empty() && text.bytes().all(is_upper) => {
-                Ok(RepeatedMethod::One(text.to_owned()))
+                Ok(RetryMethod::One(text.to_owned()))
             }
             _ => {
-                let what = format!("{} is not an HTTP method", quote(text));
+                let message = format!("{} is not an HTTP method", quote(text));
                 Err(Problem::new(
-                    what,
+                    message,
                     "write `idempotent`, `all`, or a list such as `[GET, POST]`",
                 ))
             }
@@ -124,9 +124,9 @@ impl ConfigScalar for RepeatedMethod {
 
     fn canonical(&self) -> String {
         match self {
-            RepeatedMethod::Idempotent => "idempotent".to_owned(),
-            RepeatedMethod::All => "all".to_owned(),
-            RepeatedMethod::One(method) => method.clone(),
+            RetryMethod::Idempotent => "idempotent".to_owned(),
+            RetryMethod::All => "all".to_owned(),
+            RetryMethod::One(method) => method.clone(),
         }
     }
 }

@@ -2,12 +2,12 @@
 
 use super::ConfigScalar;
 use crate::base::Ratio;
-use crate::config::fault::{Problem, quote};
+use crate::config::error::{Problem, quote};
 
 impl ConfigScalar for Ratio {
     /// `20%`, `20`, or `0`.
     fn parse(text: &str) -> Result<Self, Problem> {
-        let wrong = |what, remedy: &str| Problem::new(format!("{} {what}", quote(text)), remedy);
+        let wrong = |message, hint: &str| Problem::new(format!("{} {message}", quote(text)), hint);
         let example = "write a percentage from 0% to 100%, for example `20%`";
         let number = text.strip_suffix('%').map_or(text, str::trim_end);
         let plain = number.bytes().all(|b| b.is_ascii_digit() || b == b'.');
@@ -45,6 +45,6 @@ mod tests {
         for wrong in ["0.5", "1", "101%", "101", "-1%", "%", "inf%", "NaN%", "1e1%"] {
             assert_eq!(share(wrong), None, "{wrong}");
         }
-        assert_eq!(Ratio::read("0.07").unwrap_err().remedy, "write `7%` or `0.07%`");
+        assert_eq!(Ratio::read("0.07").unwrap_err().hint, "write `7%` or `0.07%`");
     }
 }

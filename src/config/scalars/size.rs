@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use super::ConfigScalar;
-use crate::config::fault::{Problem, quote};
+use crate::config::error::{Problem, quote};
 
 /// A number of bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,7 +54,7 @@ impl Size {
                 Some(valid) if !valid.is_empty() => ambiguous(text, &valid),
                 None if range.contains(&(10 << 20)) => problem,
                 // The general hint suggests `10MiB`.
-                _ => Problem::new(problem.what, out_of_range.remedy),
+                _ => Problem::new(problem.message, out_of_range.hint),
             }),
         }
     }
@@ -73,8 +73,8 @@ fn no_size(text: &str) -> Problem {
 }
 
 fn ambiguous(text: &str, readings: &[String]) -> Problem {
-    let what = format!("{} may be a decimal or a binary size", quote(text));
-    Problem::new(what, format!("write `{}`", readings.join("` or `")))
+    let message = format!("{} may be a decimal or a binary size", quote(text));
+    Problem::new(message, format!("write `{}`", readings.join("` or `")))
 }
 
 /// The binary and the decimal reading of a text such as `10M`, as far as they are within `range`.
@@ -134,8 +134,8 @@ mod tests {
         ] {
             assert_eq!(size(wrong), None, "{wrong}");
         }
-        let remedy = |text| Size::read(text).unwrap_err().remedy;
-        assert_eq!(remedy("10m"), "write `10MiB` or `10000000`");
-        assert_eq!(remedy("64kB"), "write `64KiB` or `64000`");
+        let hint = |text| Size::read(text).unwrap_err().hint;
+        assert_eq!(hint("10m"), "write `10MiB` or `10000000`");
+        assert_eq!(hint("64kB"), "write `64KiB` or `64000`");
     }
 }

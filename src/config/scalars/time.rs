@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::ConfigScalar;
 use crate::base::time::{of_rfc3339, rfc3339};
 use crate::base::{DurationError, parse_duration};
-use crate::config::fault::{Problem, quote};
+use crate::config::error::{Problem, quote};
 
 /// Longest duration, seconds: longer than any that makes sense, and far from overflowing a
 /// deadline.
@@ -70,8 +70,8 @@ impl ConfigScalar for Timestamp {
     /// RFC 3339, in UTC: `2026-12-01T00:00:00Z`.
     fn parse(text: &str) -> Result<Self, Problem> {
         of_rfc3339(text).map(Timestamp).ok_or_else(|| {
-            let what = format!("{} is not a timestamp", quote(text));
-            Problem::new(what, "write a time in UTC, for example `2026-12-01T00:00:00Z`")
+            let message = format!("{} is not a timestamp", quote(text));
+            Problem::new(message, "write a time in UTC, for example `2026-12-01T00:00:00Z`")
         })
     }
 

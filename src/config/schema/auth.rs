@@ -1,7 +1,7 @@
 //! Authentication.
 
 use super::Kind::{AnyOf, Bool, OneOrMore, Section, Text};
-use super::parsers::{any, field_name, realm};
+use super::parsers::{any, header_name, realm};
 use super::tls::BACKEND_TLS;
 use super::{Key, PATH, TIMEOUT, guard, key};
 use crate::config::url::Url;
@@ -15,9 +15,9 @@ static AUTH: &[Key] = &[
     guard("forward", Text(any::<Url>), NOBODY_ASKED),
     guard("tls", Section(BACKEND_TLS), "every system CA is trusted"),
     key("timeout", TIMEOUT),
-    key("backend_headers", OneOrMore(&Text(field_name))),
-    key("client_headers", OneOrMore(&Text(field_name))),
-    key("user_header", Text(field_name)),
+    key("backend_headers", OneOrMore(&Text(header_name))),
+    key("client_headers", OneOrMore(&Text(header_name))),
+    key("user_header", Text(header_name)),
     key("allow_preflight", Bool),
     guard("hide_credentials", Bool, "backends receive the clients' passwords"),
 ];

@@ -4,18 +4,18 @@ use super::Kind::{
     AnyOf, Bool, Disabled, Int, List, Map, OneOrMore, Pairs, PairsOfMore, Ratio, Section,
     Shorthand, Text, Verbatim, Words,
 };
-use super::Word::{Alias, Now, Prefix};
+use super::Word::{Alias, Name, Prefix};
 use super::parsers::{
-    any, cookie_domain, cookie_name, cookie_path, error_status, field_name, field_text,
-    field_value, forwarded_header, head_size, host_pattern, media_type, method, non_empty,
-    refused_method, route_name, route_path,
+    any, cookie_domain, cookie_name, cookie_path, error_status, forwarded_header, header_name,
+    header_size, header_value, host_pattern, media_type, method, non_empty, non_empty_header_value,
+    opt_in_method, route_name, route_path,
 };
 use super::{
     ACCESS_KEY, AUTH_KEY, AUTHORIZATION_KEY, BACKEND_LIMIT_KEY, BACKEND_TLS_KEY, BACKENDS, BALANCE,
     BANDWIDTH_KEY, CIRCUIT_BREAKER_KEY, CONNECTION_LIMIT_KEY, DURATION, HEALTH_CHECK, Key, OUTLIER,
     PATH, QUEUE, RATE_LIMIT_KEY, TIMEOUT, Word, guard, key, no_op, required,
 };
-use crate::config::scalars::{RepeatedMethod, RetryCause, Size};
+use crate::config::scalars::{RetryCause, RetryMethod, Size};
 
 pub(super) static HTTP: &[Key] = &[
     PATH_FORM,
@@ -27,8 +27,8 @@ pub(super) static HTTP: &[Key] = &[
     FIRST_BYTE_TIMEOUT,
     key("keep_alive", DURATION),
     key("max_streams", Int(1, 10_000)),
-    key("max_header", Text(head_size)),
-    key("allow_methods", OneOrMore(&Text(refused_method))),
+    key("max_header", Text(header_size)),
+    key("allow_methods", OneOrMore(&Text(opt_in_method))),
     FORWARDED_HEADERS,
 ];
 
@@ -43,11 +43,15 @@ static STICKY: &[Key] = &[
     key("path", Text(cookie_path)),
     key("domain", Text(cookie_domain)),
     key("secure", Bool),
-    key("same_site", Words(&[Now("strict"), Now("lax"), Now("none")])),
+    key("same_site", Words(&[Name("strict"), Name("lax"), Name("none")])),
 ];
 
-const STICKY_BY: &[Word] =
-    &[Now("cookie"), Now("client"), Prefix("header:", "\"header:NAME\"", field_name), Now("none")];
+const STICKY_BY: &[Word] = &[
+    Name("cookie"),
+    Name("client"),
+    Prefix("header:", "\"header:NAME\"", header_name),
+    Name("none"),
+];
 
 /// `http:` of a route: what matters once it is chosen.
 static ROUTE_HTTP: &[Key] = &[
@@ -60,9 +64,10 @@ static ROUTE_HTTP: &[Key] = &[
     FORWARDED_HEADERS,
 ];
 
-const PATH_FORM: Key = key("path", Words(&[Now("as_is"), Now("normalize")]));
-const BACKEND_REUSE: Key = key("backend_reuse", Words(&[Now("idle"), Now("never")]));
-const BACKEND_PROTOCOL: Key = key("backend_protocol", Words(&[Now("h1"), Now("h2"), Now("auto")]));
+const PATH_FORM: Key = key("path", Words(&[Name("as_is"), Name("normalize")]));
+const BACKEND_REUSE: Key = key("backend_reuse", Words(&[Name("idle"), Name("never")]));
+const BACKEND_PROTOCOL: Key =
+    key("backend_protocol", Words(&[Name("h1"), Name("h2"), Name("auto")]));
 const MAX_BODY: Key = key("max_body", Text(any::<Size>));
 const REQUEST_TIMEOUT: Key = key("request_timeout", DURATION);
 const FIRST_BYTE_TIMEOUT: Key = key("first_byte_timeout", DURATION);
@@ -118,7 +123,7 @@ static COMPRESSION: &[Key] = &[
     key("types", OneOrMore(&Text(media_type))),
 ];
 
-const ALGORITHMS: &[Word] = &[Now("zstd"), Now("br"), Now("gzip"), Alias("brotli", "br")];
+const ALGORITHMS: &[Word] = &[Name("zstd"), Name("br"), Name("gzip"), Alias("brotli", "br")];
 
 pub(super) const RETRIES_KEY: Key = key("retries", Section(RETRIES));
 
@@ -127,7 +132,7 @@ static RETRIES: &[Key] = &[
     key("attempts", Int(1, 10)),
     key("per_try_timeout", DURATION),
     key("budget", Ratio),
-    key("methods", OneOrMore(&Text(any::<RepeatedMethod>))),
+    key("methods", OneOrMore(&Text(any::<RetryMethod>))),
 ];
 
 const MATCHES: &[&str] = &["host", "path", "path_prefix", "path_regex", "method", "headers"];
@@ -138,23 +143,24 @@ static MATCH: &[Key] = &[
     guard("path_prefix", OneOrMore(&Text(route_path)), ANY_PATH),
     guard("path_regex", OneOrMore(&Verbatim(non_empty)), ANY_PATH),
     guard("method", OneOrMore(&Text(method)), "the route matches any method"),
-    guard("headers", PairsOfMore(field_name, field_value), "the route matches any headers"),
+    guard("headers", PairsOfMore(header_name, header_value), "the route matches any headers"),
 ];
 
 const ANY_PATH: &str = "the route matches any path";
 
 static GROUP: &[Key] = &[key("weight", Int(0, 65_535)), required("backends", BACKENDS)];
 
-static REDIRECT: &[Key] = &[required("to", Text(field_text)), key("status", Int(301, 308))];
+static REDIRECT: &[Key] =
+    &[required("to", Text(non_empty_header_value)), key("status", Int(301, 308))];
 
 static RESPOND: &[Key] = &[
     key("status", Int(200, 599)),
     key("body", Verbatim(non_empty)),
-    key("content_type", Text(field_text)),
+    key("content_type", Text(non_empty_header_value)),
 ];
 
 static HEADERS: &[Key] = &[
-    key("set", Pairs(field_name, field_value)),
-    key("add", Pairs(field_name, field_value)),
-    key("remove", OneOrMore(&Text(field_name))),
+    key("set", Pairs(header_name, header_value)),
+    key("add", Pairs(header_name, header_value)),
+    key("remove", OneOrMore(&Text(header_name))),
 ];

@@ -3,8 +3,8 @@
 use ipnet::IpNet;
 
 use super::Kind::{AnyOf, Bool, Int, List, NonEmptyList, OneOrMore, Section, Text, Words};
-use super::Word::Now;
-use super::parsers::{any, denied_network, field_name};
+use super::Word::Name;
+use super::parsers::{any, denied_network, header_name};
 use super::{BYTES, COUNT, Key, Kind, NETWORKS, QUEUE, SCOPE, TIMEOUT, Word, guard, key};
 
 pub(super) const RATE_LIMIT_KEY: Key =
@@ -29,15 +29,19 @@ static RATE_LIMIT: &[Key] = &[
     key("requests_per_second", Kind::Rate),
     key("connections_per_second", Kind::Rate),
     key("burst", COUNT),
-    key("type", Words(&[Now("token_bucket"), Now("fixed_window"), Now("none")])),
+    key("type", Words(&[Name("token_bucket"), Name("fixed_window"), Name("none")])),
     key("limit", COUNT),
     key("window", TIMEOUT),
-    key("scope", Words(&[Now("cluster"), Now("node")])),
+    key("scope", Words(&[Name("cluster"), Name("node")])),
     key("key", Words(LIMIT_KEYS)),
-    key("consistency", Words(&[Now("auto"), Now("optimistic"), Now("strict")])),
-    guard("on_partition", Words(&[Now("full"), Now("proportional")]), FULL_RATE),
-    guard("on_isolated", Words(&[Now("local_full"), Now("local_share"), Now("deny")]), FULL_RATE),
-    key("action", Words(&[Now("reject"), Now("drop"), Now("delay")])),
+    key("consistency", Words(&[Name("auto"), Name("optimistic"), Name("strict")])),
+    guard("on_partition", Words(&[Name("full"), Name("proportional")]), FULL_RATE),
+    guard(
+        "on_isolated",
+        Words(&[Name("local_full"), Name("local_share"), Name("deny")]),
+        FULL_RATE,
+    ),
+    key("action", Words(&[Name("reject"), Name("drop"), Name("delay")])),
     key("delay_queue", COUNT),
     key("delay_max", TIMEOUT),
     key("ipv6_prefix", Int(1, 128)),
@@ -48,10 +52,10 @@ static RATE_LIMIT: &[Key] = &[
 ];
 
 static LIMIT_KEYS: &[Word] = &[
-    Now("client"),
-    Now("rule"),
-    Now("identity"),
-    Word::Prefix("header:", "\"header:NAME\"", field_name),
+    Name("client"),
+    Name("rule"),
+    Name("identity"),
+    Word::Prefix("header:", "\"header:NAME\"", header_name),
 ];
 
 const FULL_RATE: &str = "each side of a network partition allows the full rate";

@@ -7,7 +7,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 
 use crate::base::Endpoint;
-use crate::config::fault::{Problem, quote};
+use crate::config::error::{Problem, quote};
 use crate::config::scalars::{ConfigScalar, Size, duration_within, unescape};
 use crate::config::url::Url;
 use crate::http::compression::Types;
@@ -28,10 +28,10 @@ fn read_duration(text: &str, range: RangeInclusive<Duration>) -> Result<Duration
     }
 }
 
-fn at_least(text: &str, least: Duration) -> Result<(), Problem> {
-    if read_duration(text, least..=Duration::MAX)? < least {
-        let what = format!("{} is too short", quote(text));
-        return Err(Problem::new(what, format!("write at least {}ms", least.as_millis())));
+fn at_least(text: &str, min: Duration) -> Result<(), Problem> {
+    if read_duration(text, min..=Duration::MAX)? < min {
+        let message = format!("{} is too short", quote(text));
+        return Err(Problem::new(message, format!("write at least {}ms", min.as_millis())));
     }
     Ok(())
 }
@@ -47,8 +47,8 @@ pub(super) fn interval(text: &str) -> Result<(), Problem> {
 pub(super) fn keepalive_time(text: &str) -> Result<(), Problem> {
     let range = Duration::from_secs(1)..=Duration::from_secs(32_767);
     if !range.contains(&read_duration(text, range.clone())?) {
-        let what = format!("{} is out of range for a keepalive time", quote(text));
-        return Err(Problem::new(what, "write a duration from `1s` to `9h`"));
+        let message = format!("{} is out of range for a keepalive time", quote(text));
+        return Err(Problem::new(message, "write a duration from `1s` to `9h`"));
     }
     Ok(())
 }
@@ -65,12 +65,12 @@ pub(super) fn name(text: &str) -> Result<(), Problem> {
     let fine = |c: char| !c.is_whitespace() && !c.is_control();
     // Spaces inside are for people; nothing else that would break tables, labels or log lines.
     if text.is_empty() || text.len() > 128 || !text.chars().all(|c| fine(c) || c == ' ') {
-        let what = format!("{} is not a valid name", quote(text));
-        return Err(Problem::new(what, "write 1 to 128 printable characters"));
+        let message = format!("{} is not a valid name", quote(text));
+        return Err(Problem::new(message, "write 1 to 128 printable characters"));
     }
     if text.trim() != text {
-        let what = format!("{} starts or ends with a space", quote(text));
-        return Err(Problem::new(what, "remove the space"));
+        let message = format!("{} starts or ends with a space", quote(text));
+        return Err(Problem::new(message, "remove the space"));
     }
     Ok(())
 }
@@ -78,8 +78,8 @@ pub(super) fn name(text: &str) -> Result<(), Problem> {
 /// A value of a `Host` field.
 pub(super) fn host(text: &str) -> Result<(), Problem> {
     if text.is_empty() || text.len() > 255 || !text.bytes().all(|b| b.is_ascii_graphic()) {
-        let what = format!("{} is not a host name", quote(text));
-        return Err(Problem::new(what, "write a name, for example `app.internal`"));
+        let message = format!("{} is not a host name", quote(text));
+        return Err(Problem::new(message, "write a name, for example `app.internal`"));
     }
     Ok(())
 }
@@ -100,8 +100,8 @@ pub(super) fn escaped(text: &str) -> Result<(), Problem> {
 /// The name of a user or of a database.
 pub(super) fn account_name(text: &str) -> Result<(), Problem> {
     if text.is_empty() || text.len() > 128 || text.chars().any(char::is_control) {
-        let what = format!("{} is not a valid name", quote(text));
-        return Err(Problem::new(what, "write 1 to 128 printable characters"));
+        let message = format!("{} is not a valid name", quote(text));
+        return Err(Problem::new(message, "write 1 to 128 printable characters"));
     }
     Ok(())
 }
@@ -109,9 +109,9 @@ pub(super) fn account_name(text: &str) -> Result<(), Problem> {
 /// A service of gRPC with its package.
 pub(super) fn grpc_service(text: &str) -> Result<(), Problem> {
     if text.is_empty() || text.len() > 255 || !text.bytes().all(|byte| byte.is_ascii_graphic()) {
-        let what = format!("{} is not a gRPC service name", quote(text));
+        let message = format!("{} is not a gRPC service name", quote(text));
         return Err(Problem::new(
-            what,
+            message,
             "write the full name, for example `my.Service`, or remove the key",
         ));
     }
@@ -128,9 +128,9 @@ pub(in crate::config) fn path(text: &str) -> Result<(), Problem> {
 
 pub(super) fn request_path(text: &str) -> Result<(), Problem> {
     if !text.starts_with('/') || !text.bytes().all(|b| b.is_ascii_graphic()) {
-        let what = format!("{} is not a request path", quote(text));
+        let message = format!("{} is not a request path", quote(text));
         return Err(Problem::new(
-            what,
+            message,
             "write a path that starts with `/`, for example `/healthz`",
         ));
     }
@@ -140,11 +140,11 @@ pub(super) fn request_path(text: &str) -> Result<(), Problem> {
 /// Where a page comes from, as browsers say it.
 pub(super) fn origin(text: &str) -> Result<(), Problem> {
     let hint = "write an origin, for example `https://lb.example.com`";
-    let url = Url::read(text).map_err(|problem| Problem::new(problem.what, hint))?;
+    let url = Url::read(text).map_err(|problem| Problem::new(problem.message, hint))?;
     if url.target != "/" {
         let scheme = if url.tls { "https" } else { "http" };
-        let what = format!("{} is not an origin, because it has a path or query", quote(text));
-        return Err(Problem::new(what, format!("write `{scheme}://{}`", url.host)));
+        let message = format!("{} is not an origin, because it has a path or query", quote(text));
+        return Err(Problem::new(message, format!("write `{scheme}://{}`", url.host)));
     }
     Ok(())
 }
@@ -154,8 +154,8 @@ pub(super) fn route_path(text: &str) -> Result<(), Problem> {
     if let Some(at) = text.find(['?', '#']) {
         // The hint repeats the path, so the path must be valid.
         route_path(&text[..at])?;
-        let what = format!("{} contains a query or fragment", quote(text));
-        return Err(Problem::new(what, format!("write `{}`", &text[..at])));
+        let message = format!("{} contains a query or fragment", quote(text));
+        return Err(Problem::new(message, format!("write `{}`", &text[..at])));
     }
     // `/café` is compared as browsers send it.
     if text.starts_with('/') && !text.is_ascii() { Ok(()) } else { request_path(text) }
@@ -165,8 +165,8 @@ pub(super) fn route_path(text: &str) -> Result<(), Problem> {
 pub(super) fn route_name(text: &str) -> Result<(), Problem> {
     name(text)?;
     if text.contains(['/', '#']) {
-        let what = format!("{} is not a valid route name", quote(text));
-        return Err(Problem::new(what, "write it without `/` and `#`"));
+        let message = format!("{} is not a valid route name", quote(text));
+        return Err(Problem::new(message, "write it without `/` and `#`"));
     }
     Ok(())
 }
@@ -175,7 +175,7 @@ pub(super) fn route_name(text: &str) -> Result<(), Problem> {
 pub(super) fn host_pattern(text: &str) -> Result<(), Problem> {
     let parsed = HostPattern::parse(text).map(drop);
     parsed
-        .map_err(|fault| Problem::new(fault.to_string(), "write `example.com` or `*.example.com`"))
+        .map_err(|error| Problem::new(error.to_string(), "write `example.com` or `*.example.com`"))
 }
 
 /// The statuses of refusals that a page is for.
@@ -184,8 +184,8 @@ pub(super) fn error_status(text: &str) -> Result<(), Problem> {
         return Ok(());
     }
     let statuses = REFUSALS.map(|status| status.to_string()).join(", ");
-    let what = format!("{} is not an error status that tidegate generates", quote(text));
-    Err(Problem::new(what, format!("write `4xx`, `5xx`, or one of {statuses}")))
+    let message = format!("{} is not an error status that tidegate generates", quote(text));
+    Err(Problem::new(message, format!("write `4xx`, `5xx`, or one of {statuses}")))
 }
 
 /// Whether `text` may be a method or the name of a header field (RFC 9110, section 5.6.2).
@@ -196,29 +196,30 @@ fn is_token(text: &str) -> bool {
 
 pub(super) fn method(text: &str) -> Result<(), Problem> {
     if !is_token(text) {
-        let what = format!("{} is not an HTTP method", quote(text));
-        return Err(Problem::new(what, "write a method, for example `GET`"));
+        let message = format!("{} is not an HTTP method", quote(text));
+        return Err(Problem::new(message, "write a method, for example `GET`"));
     }
     if text.bytes().any(|byte| byte.is_ascii_lowercase()) {
-        let what = format!("{} is not an HTTP method, because methods are uppercase", quote(text));
-        return Err(Problem::new(what, format!("write `{}`", text.to_ascii_uppercase())));
+        let message =
+            format!("{} is not an HTTP method, because methods are uppercase", quote(text));
+        return Err(Problem::new(message, format!("write `{}`", text.to_ascii_uppercase())));
     }
     Ok(())
 }
 
 /// A method that is refused unless it is asked for.
-pub(super) fn refused_method(text: &str) -> Result<(), Problem> {
+pub(super) fn opt_in_method(text: &str) -> Result<(), Problem> {
     // Case is checked last, so that its hint never suggests a method that is rejected here.
     let upper = text.to_ascii_uppercase();
     if upper == "CONNECT" {
-        let what = "`CONNECT` is not supported, because it would open a tunnel to any host";
-        let remedy = "remove it, or use a rule with `protocol: tcp` in front of a forward proxy";
-        return Err(Problem::new(what, remedy));
+        let message = "`CONNECT` is not supported, because it would open a tunnel to any host";
+        let hint = "remove it, or use a rule with `protocol: tcp` in front of a forward proxy";
+        return Err(Problem::new(message, hint));
     }
     if upper != "TRACE" {
-        let what = format!("{} is always allowed, and this key only enables TRACE", quote(text));
-        let remedy = "remove it; to restrict methods, write `match: { method: […] }`";
-        return Err(Problem::new(what, remedy));
+        let message = format!("{} is always allowed, and this key only enables TRACE", quote(text));
+        let hint = "remove it; to restrict methods, write `match: { method: […] }`";
+        return Err(Problem::new(message, hint));
     }
     method(text)
 }
@@ -229,17 +230,17 @@ pub(super) fn forwarded_header(text: &str) -> Result<(), Problem> {
     if all.add(text) {
         return Ok(());
     }
-    let what = format!("{} is not a supported forwarding header", quote(text));
-    let remedy = "write X-Forwarded-For, -Proto, -Host or -Port, X-Real-IP, Forwarded or Via; \
+    let message = format!("{} is not a supported forwarding header", quote(text));
+    let hint = "write X-Forwarded-For, -Proto, -Host or -Port, X-Real-IP, Forwarded or Via; \
                   set other headers with `request_headers:`";
-    Err(Problem::new(what, remedy))
+    Err(Problem::new(message, hint))
 }
 
 /// The name of a cookie, which gets a number behind it.
 pub(super) fn cookie_name(text: &str) -> Result<(), Problem> {
     if !is_token(text) || text.len() > 64 {
-        let what = format!("{} is not a valid cookie name", quote(text));
-        return Err(Problem::new(what, "write up to 64 letters, digits, `-` and `_`"));
+        let message = format!("{} is not a valid cookie name", quote(text));
+        return Err(Problem::new(message, "write up to 64 letters, digits, `-` and `_`"));
     }
     Ok(())
 }
@@ -247,8 +248,8 @@ pub(super) fn cookie_name(text: &str) -> Result<(), Problem> {
 /// The hosts that a cookie is for; some write a dot before it.
 pub(super) fn cookie_domain(text: &str) -> Result<(), Problem> {
     if !is_dns_name(text.strip_prefix('.').unwrap_or(text)) {
-        let what = format!("{} is not a domain", quote(text));
-        return Err(Problem::new(what, "write a DNS name, for example `example.com`"));
+        let message = format!("{} is not a domain", quote(text));
+        return Err(Problem::new(message, "write a DNS name, for example `example.com`"));
     }
     Ok(())
 }
@@ -257,31 +258,31 @@ pub(super) fn cookie_domain(text: &str) -> Result<(), Problem> {
 pub(super) fn cookie_path(text: &str) -> Result<(), Problem> {
     request_path(text)?;
     if text.contains([';', ',']) {
-        let what = format!("{} is not a valid cookie path", quote(text));
-        return Err(Problem::new(what, "write a path without `;` and `,`"));
+        let message = format!("{} is not a valid cookie path", quote(text));
+        return Err(Problem::new(message, "write a path without `;` and `,`"));
     }
     Ok(())
 }
 
 /// The name of a header field.
-pub(super) fn field_name(text: &str) -> Result<(), Problem> {
+pub(super) fn header_name(text: &str) -> Result<(), Problem> {
     if !is_token(text) || text.len() > 256 {
-        let what = format!("{} is not a valid header name", quote(text));
-        return Err(Problem::new(what, "write a name such as `X-Api-Key`"));
+        let message = format!("{} is not a valid header name", quote(text));
+        return Err(Problem::new(message, "write a name such as `X-Api-Key`"));
     }
     Ok(())
 }
 
 /// The value of a header field, or a text that becomes part of one.
-pub(super) fn field_value(text: &str) -> Result<(), Problem> {
+pub(super) fn header_value(text: &str) -> Result<(), Problem> {
     // The text itself may be a secret, and faults go to the log.
     if let Some((at, c)) = text.chars().enumerate().find(|(_, c)| c.is_control() && *c != '\t') {
-        let what = format!(
+        let message = format!(
             "character {} (`{}`) is not allowed in a header value",
             at + 1,
             c.escape_debug()
         );
-        return Err(Problem::new(what, "write one line without control characters"));
+        return Err(Problem::new(message, "write one line without control characters"));
     }
     Ok(())
 }
@@ -289,22 +290,22 @@ pub(super) fn field_value(text: &str) -> Result<(), Problem> {
 /// What a password is for, as browsers show it.
 pub(super) fn realm(text: &str) -> Result<(), Problem> {
     if text.is_empty() || !text.bytes().all(|byte| (b' '..=b'~').contains(&byte)) {
-        let what = format!("{} is not a valid realm", quote(text));
-        return Err(Problem::new(what, "write printable ASCII characters"));
+        let message = format!("{} is not a valid realm", quote(text));
+        return Err(Problem::new(message, "write printable ASCII characters"));
     }
     Ok(())
 }
 
-/// As [`field_value`], and not empty.
-pub(super) fn field_text(text: &str) -> Result<(), Problem> {
+/// As [`header_value`], and not empty.
+pub(super) fn non_empty_header_value(text: &str) -> Result<(), Problem> {
     non_empty(text)?;
-    field_value(text)
+    header_value(text)
 }
 
 /// The longest head: any request fits in the least, and a worker's buffer holds the most.
-pub(super) fn head_size(text: &str) -> Result<(), Problem> {
-    let what = format!("{} is out of range for the header size limit", quote(text));
-    let out_of_range = Problem::new(what, "write a size from `1KiB` to `44KiB`");
+pub(super) fn header_size(text: &str) -> Result<(), Problem> {
+    let message = format!("{} is out of range for the header size limit", quote(text));
+    let out_of_range = Problem::new(message, "write a size from `1KiB` to `44KiB`");
     Size::read_within(text, 1 << 10..=44 << 10, out_of_range).map(drop)
 }
 
@@ -312,19 +313,19 @@ pub(super) fn reachable(text: &str) -> Result<(), Problem> {
     let addr = SocketAddr::read(text).map_err(|problem| {
         let hint = "write this node's own address and gossip port, for example `10.0.0.1:9090` or \
                     `[fd00::1]:9090` in quotes";
-        Problem::new(problem.what, hint)
+        Problem::new(problem.message, hint)
     })?;
     if addr.ip().is_unspecified() || addr.port() == 0 {
-        let what = format!("{} is not an address that peers can reach", quote(text));
-        return Err(Problem::new(what, "write this node's own address and gossip port"));
+        let message = format!("{} is not an address that peers can reach", quote(text));
+        return Err(Problem::new(message, "write this node's own address and gossip port"));
     }
     Ok(())
 }
 
 /// A server name that clients may ask for, exact or `*.example.com`.
 pub(super) fn sni_pattern(text: &str) -> Result<(), Problem> {
-    let wrong = |why: &str, remedy: &str| {
-        Err(Problem::new(format!("{} is not a server name: {why}", quote(text)), remedy))
+    let wrong = |why: &str, hint: &str| {
+        Err(Problem::new(format!("{} is not a server name: {why}", quote(text)), hint))
     };
     let bare = text.trim_start_matches('[').trim_end_matches(']');
     if bare.parse::<IpAddr>().is_ok() {
@@ -332,8 +333,8 @@ pub(super) fn sni_pattern(text: &str) -> Result<(), Problem> {
     }
     let name = text.strip_prefix("*.").unwrap_or(text);
     if name.contains('*') {
-        let remedy = "write a name, or a wildcard such as `*.example.com`";
-        return wrong("`*` must be the entire first label", remedy);
+        let hint = "write a name, or a wildcard such as `*.example.com`";
+        return wrong("`*` must be the entire first label", hint);
     }
     if !is_dns_name(name) {
         return wrong("it is not a DNS name", "write a name, for example `www.example.com`");
@@ -346,9 +347,9 @@ pub(super) fn tls_name(text: &str) -> Result<(), Problem> {
     if text.parse::<IpAddr>().is_ok() || is_dns_name(text) {
         return Ok(());
     }
-    let what = format!("{} is neither a DNS name nor an IP address", quote(text));
+    let message = format!("{} is neither a DNS name nor an IP address", quote(text));
     Err(Problem::new(
-        what,
+        message,
         "write the name in the backend's certificate, for example `app.internal`",
     ))
 }
@@ -367,29 +368,30 @@ fn is_dns_name(text: &str) -> bool {
 }
 
 pub(super) fn tls_version(text: &str) -> Result<(), Problem> {
-    let remedy = "write \"1.2\" or \"1.3\"";
+    let hint = "write \"1.2\" or \"1.3\"";
     match text {
         "1.2" | "1.3" => Ok(()),
         "1.0" | "1.1" | "1" => {
-            let what = format!("TLS {text} is insecure and not supported");
-            Err(Problem::new(what, remedy))
+            let message = format!("TLS {text} is insecure and not supported");
+            Err(Problem::new(message, hint))
         }
-        _ => Err(Problem::new(format!("{} is not a TLS version", quote(text)), remedy)),
+        _ => Err(Problem::new(format!("{} is not a TLS version", quote(text)), hint)),
     }
 }
 
 pub(super) fn application_protocol(text: &str) -> Result<(), Problem> {
     if text.is_empty() || text.len() > 255 {
-        let what = format!("{} is not an ALPN protocol name", quote(text));
-        return Err(Problem::new(what, "write 1 to 255 bytes, for example `http/1.1`"));
+        let message = format!("{} is not an ALPN protocol name", quote(text));
+        return Err(Problem::new(message, "write 1 to 255 bytes, for example `http/1.1`"));
     }
     let several: Vec<&str> = text.split([',', ' ']).filter(|name| !name.is_empty()).collect();
     if several.is_empty() {
         return application_protocol("");
     }
     if several.len() != 1 {
-        let what = format!("{} is read as one protocol name, which no client offers", quote(text));
-        return Err(Problem::new(what, format!("write `[{}]`", several.join(", "))));
+        let message =
+            format!("{} is read as one protocol name, which no client offers", quote(text));
+        return Err(Problem::new(message, format!("write `[{}]`", several.join(", "))));
     }
     Ok(())
 }
@@ -398,9 +400,9 @@ pub(super) fn application_protocol(text: &str) -> Result<(), Problem> {
 pub(super) fn denied_network(text: &str) -> Result<(), Problem> {
     let network = IpNet::read(text)?;
     if network.addr().is_unspecified() && network.prefix_len() == network.max_prefix_len() {
-        let what = format!("{} matches no client", quote(text));
+        let message = format!("{} matches no client", quote(text));
         return Err(Problem::new(
-            what,
+            message,
             format!("write `{}/0` to deny all clients", network.addr()),
         ));
     }
@@ -410,12 +412,12 @@ pub(super) fn denied_network(text: &str) -> Result<(), Problem> {
 /// The identity that a rule of authorization applies to.
 pub(super) fn identity(text: &str) -> Result<(), Problem> {
     non_empty(text)?;
-    check_name(text).map_err(|fault| Problem::new(fault.to_string(), fault.remedy()))
+    check_name(text).map_err(|error| Problem::new(error.to_string(), error.remedy()))
 }
 
 pub(super) fn short_permission(text: &str) -> Result<(), Problem> {
     let rule =
-        parse_short(text).map_err(|fault| Problem::new(fault.to_string(), fault.remedy()))?;
+        parse_short(text).map_err(|error| Problem::new(error.to_string(), error.remedy()))?;
     rule.backend.map_or(Ok(()), |backend| any::<Endpoint>(&backend.to_string()))
 }
 
@@ -426,17 +428,16 @@ pub(super) fn log_level(text: &str) -> Result<(), Problem> {
     let levels = ["off", "error", "warn", "info", "debug", "trace"];
     let level = levels.iter().any(|level| text.eq_ignore_ascii_case(level));
     if text.is_empty() || parsed.is_err() || (lone && !level) {
-        let what = format!("{} is not a log level", quote(text));
-        let remedy = "write error, warn, info, debug or trace, or `tidegate::cluster=debug,info`";
-        return Err(Problem::new(what, remedy));
+        let message = format!("{} is not a log level", quote(text));
+        let hint = "write error, warn, info, debug or trace, or `tidegate::cluster=debug,info`";
+        return Err(Problem::new(message, hint));
     }
     Ok(())
 }
 
 pub(super) fn media_type(text: &str) -> Result<(), Problem> {
-    Types::check(text).map_err(|fault| {
-        let remedy =
-            "write it without parameters; a `*` stands for any text: `text/html`, `text/*`";
-        Problem::new(format!("{} {fault}", quote(text)), remedy)
+    Types::check(text).map_err(|error| {
+        let hint = "write it without parameters; a `*` stands for any text: `text/html`, `text/*`";
+        Problem::new(format!("{} {error}", quote(text)), hint)
     })
 }

@@ -1,7 +1,7 @@
 //! TLS, authorization and PROXY headers.
 
 use super::Kind::{Bool, List, Section, Text, TextOr, Words};
-use super::Word::Now;
+use super::Word::Name;
 use super::parsers::{
     any, application_protocol, identity, short_permission, sni_pattern, tls_name, tls_version,
 };
@@ -12,14 +12,14 @@ pub(super) static PROXY_PROTOCOL: &[Key] = &[
     guard("accept", Bool, "every client can connect, and no PROXY header is read"),
     guard(
         "send",
-        Words(&[Now("none"), Now("v1"), Now("v2")]),
+        Words(&[Name("none"), Name("v1"), Name("v2")]),
         "backends see this node's address instead of the client's",
     ),
 ];
 
 pub(super) static TLS: &[Key] = &[
     key("enabled", Bool),
-    key("mode", Words(&[Now("terminate"), Now("passthrough")])),
+    key("mode", Words(&[Name("terminate"), Name("passthrough")])),
     key("cert", PATH),
     key("key", PATH),
     key("ocsp", PATH),
@@ -27,7 +27,7 @@ pub(super) static TLS: &[Key] = &[
     guard("client_ca", PATH, NOT_ASKED),
     guard_unless(
         "client_auth",
-        Words(&[Now("required"), Now("optional")]),
+        Words(&[Name("required"), Name("optional")]),
         ("client_ca", None),
         NOT_ASKED,
     ),
@@ -65,7 +65,7 @@ pub(super) static BACKEND_TLS: &[Key] = &[
 
 const ANY_AUTHORITY: &str = "every system CA is trusted";
 
-static PERMISSIONS: &[Word] = &[Now("allow"), Now("deny")];
+static PERMISSIONS: &[Word] = &[Name("allow"), Name("deny")];
 
 pub(super) static AUTHORIZATION: &[Key] = &[
     guard("default", Words(PERMISSIONS), "clients that match no rule can use every backend"),

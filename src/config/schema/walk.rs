@@ -1,7 +1,7 @@
 //! Visits the text values of a checked configuration together with their schema types.
 
 use super::{FILE, Key, Kind, Presence};
-use crate::config::file::Clean;
+use crate::config::file::Yaml;
 
 /// One text value.
 pub(in crate::config) struct TextValue<'a> {
@@ -14,7 +14,7 @@ pub(in crate::config) struct TextValue<'a> {
 }
 
 /// Calls `visit` for each text in `file`, in schema order.
-pub(in crate::config) fn for_each_text(file: &Clean, mut visit: impl FnMut(TextValue<'_>)) {
+pub(in crate::config) fn for_each_text(file: &Yaml, mut visit: impl FnMut(TextValue<'_>)) {
     Walker { keys: Vec::new(), visit: &mut visit }.section(FILE, file, "");
 }
 
@@ -24,7 +24,7 @@ struct Walker<'v> {
 }
 
 impl Walker<'_> {
-    fn section(&mut self, keys: &'static [Key], section: &Clean, field: &str) {
+    fn section(&mut self, keys: &'static [Key], section: &Yaml, field: &str) {
         for key in keys {
             let (Presence::Optional(kind)
             | Presence::Guard(kind, _)
@@ -41,12 +41,12 @@ impl Walker<'_> {
         }
     }
 
-    fn value(&mut self, kind: &'static Kind, value: &Clean, field: &str) {
+    fn value(&mut self, kind: &'static Kind, value: &Yaml, field: &str) {
         match (kind, value) {
-            (_, Clean::String(text)) => {
+            (_, Yaml::String(text)) => {
                 (self.visit)(TextValue { field, keys: &self.keys, kind, text });
             }
-            (_, Clean::Sequence(items)) => {
+            (_, Yaml::Sequence(items)) => {
                 let kind = match kind {
                     Kind::List(item) | Kind::NonEmptyList(item) | Kind::OneOrMore(item) => *item,
                     _ => kind,
@@ -62,7 +62,7 @@ impl Walker<'_> {
                 | Kind::TextOr(_, keys),
                 _,
             ) => self.section(keys, value, field),
-            (_, Clean::Mapping(entries)) => {
+            (_, Yaml::Mapping(entries)) => {
                 let kind = if let Kind::Map(_, item) = kind { *item } else { kind };
                 for (name, value) in entries {
                     self.value(kind, value, &join(field, name.as_str().unwrap_or_default()));

@@ -1,6 +1,6 @@
 //! Rates as other balancers and other minds write them, and what they come to here.
 
-use crate::config::fault::Problem;
+use crate::config::error::Problem;
 use crate::config::scalars::is_word;
 use crate::config::schema::Key;
 use crate::config::yaml::{SpannedNode, Value};
@@ -40,15 +40,15 @@ pub(super) fn alias(name: &str, keys: &'static [Key]) -> Option<&'static Key> {
     keys.iter().find(|key| asked && key.name == "type")
 }
 
-/// The `fault` of a section that is one text; where that says a rate, with what to write for it.
-pub(super) fn text_alone(fault: Problem, keys: &[Key], node: &SpannedNode) -> Problem {
-    let Value::Scalar { text, .. } = &node.value else { return fault };
+/// The `error` of a section that is one text; where that says a rate, with what to write for it.
+pub(super) fn text_alone(error: Problem, keys: &[Key], node: &SpannedNode) -> Problem {
+    let Value::Scalar { text, .. } = &node.value else { return error };
     match rate(text).filter(|_| is_rate_limit(keys)) {
         Some((count, window)) => {
             let window = window.as_deref().unwrap_or("1s");
-            Problem::new(fault.what, format!("write `{{ limit: {count}, window: {window} }}`"))
+            Problem::new(error.message, format!("write `{{ limit: {count}, window: {window} }}`"))
         }
-        None => fault,
+        None => error,
     }
 }
 
@@ -65,7 +65,7 @@ pub(super) fn of_a_second(text: &str) -> Option<String> {
 pub(super) struct Foreign {
     /// The keys that are not known here, or have such a value.
     not_ours: Vec<String>,
-    pub(super) remedy: String,
+    pub(super) hint: String,
 }
 
 impl Foreign {
@@ -114,8 +114,8 @@ pub(super) fn foreign(keys: &[Key], pairs: &[(SpannedNode, SpannedNode)]) -> Opt
         return None;
     }
     let window = window.as_deref().unwrap_or("1s");
-    let remedy = format!("write `limit: {}` and `window: {window}`", count?);
-    Some(Foreign { not_ours, remedy })
+    let hint = format!("write `limit: {}` and `window: {window}`", count?);
+    Some(Foreign { not_ours, hint })
 }
 
 /// `rps`, `requests_per_minute`.

@@ -1,11 +1,11 @@
 //! Unknown keys: what was probably meant, and where it belongs.
 
-use crate::config::fault::{Problem, quote};
+use crate::config::error::{Problem, quote};
 use crate::config::scalars::is_word;
 use crate::config::schema::{Key, Kind, Presence};
 
 /// What HAProxy, nginx, Traefik and Consul call a key, and ours.
-const OF_OTHERS: &[(&str, &str)] = &[
+const FOREIGN_KEYS: &[(&str, &str)] = &[
     ("mode", "protocol"),
     ("bind", "listen"),
     ("port", "listen"),
@@ -27,7 +27,7 @@ const OF_OTHERS: &[(&str, &str)] = &[
 /// `field` is the section that it stands in, and `around` the keys of that and of those around it,
 /// outermost first.
 pub(super) fn unknown(name: &str, field: &str, around: &[&'static [Key]]) -> Problem {
-    let what = format!("unknown key {}", quote(name));
+    let message = format!("unknown key {}", quote(name));
     let (keys, outer) = around.split_last().map_or((&[][..], &[][..]), |(own, all)| (*own, all));
     let known_in = |keys: &[Key]| supported(keys).any(|key| key == name);
     // Before one of the same name elsewhere: `backend` is also a key of `bandwidth_limit`.
@@ -35,12 +35,13 @@ pub(super) fn unknown(name: &str, field: &str, around: &[&'static [Key]]) -> Pro
         key.name.strip_suffix('s') == Some(name) || name.strip_suffix('s') == Some(key.name)
     };
     if let Some(key) = keys.iter().filter(|key| is_supported(key)).find(in_number) {
-        return Problem::new(what, format!("did you mean `{}`?", key.name));
+        return Problem::new(message, format!("did you mean `{}`?", key.name));
     }
-    let ours = OF_OTHERS.iter().filter(|(theirs, _)| is_word(name, theirs)).map(|(_, ours)| ours);
+    let ours =
+        FOREIGN_KEYS.iter().filter(|(theirs, _)| is_word(name, theirs)).map(|(_, ours)| ours);
     let mut ours = ours.filter(|ours| keys.iter().any(|key| key.name == **ours));
     if let Some(ours) = ours.next() {
-        return Problem::new(what, format!("did you mean `{ours}`?"));
+        return Problem::new(message, format!("did you mean `{ours}`?"));
     }
     let deeper: Vec<_> = keys
         .iter()
@@ -48,20 +49,20 @@ pub(super) fn unknown(name: &str, field: &str, around: &[&'static [Key]]) -> Pro
         .map(|key| format!("`{}:`", key.name))
         .collect();
     if !deeper.is_empty() {
-        return Problem::new(what, format!("move it into {}", deeper.join(" or ")));
+        return Problem::new(message, format!("move it into {}", deeper.join(" or ")));
     }
     if outer.iter().any(|keys| known_in(keys)) {
-        return Problem::new(what, "it belongs to an outer section; reduce its indentation");
+        return Problem::new(message, "it belongs to an outer section; reduce its indentation");
     }
     let section = field.rsplit('.').next().unwrap_or_default();
     let mut alike = outer.iter().flat_map(|keys| keys.iter()).filter(|key| key.name == section);
     if alike.any(|key| sections(&key.presence).any(known_in)) {
-        return Problem::new(what, format!("move it into the outer `{section}:`"));
+        return Problem::new(message, format!("move it into the outer `{section}:`"));
     }
     if let Some(near) = nearest(name, supported(keys)) {
-        return Problem::new(what, format!("did you mean `{near}`?"));
+        return Problem::new(message, format!("did you mean `{near}`?"));
     }
-    Problem::new(what, format!("valid keys: {}", names(keys)))
+    Problem::new(message, format!("valid keys: {}", names(keys)))
 }
 
 /// The keys of a section that do something, in a line.

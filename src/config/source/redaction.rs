@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use super::Source;
 use crate::base::redact::{MASK, Syntax, secret_parameters, userinfo};
 use crate::base::secrecy::{looks_secret, names_secret};
-use crate::config::fault::Fault;
+use crate::config::error::Fault;
 use crate::config::yaml::{SpannedNode, Value};
-use crate::config::{joined, variables};
+use crate::config::{documents, variables};
 
 /// Secrets are indexed by this many leading bytes. Shorter ones would match ordinary words.
 const PREFIX: usize = 4;
@@ -53,7 +53,7 @@ impl Redactor {
         error.field = secrets.mask(&error.field, &|_| false);
         let position = error.line.zip(error.column);
         let is_near = |uses: &Uses| position.is_none_or(|position| uses.contains(&position));
-        for text in [&mut error.what, &mut error.remedy] {
+        for text in [&mut error.message, &mut error.hint] {
             *text = secrets.mask(text, &is_near);
         }
     }
@@ -76,7 +76,7 @@ impl Secrets {
     fn of(source: &Source) -> Secrets {
         let mut secrets = Secrets::default();
         // Syntax errors do not quote values.
-        let Ok((mut tree, _)) = joined::parse(source.texts()) else { return secrets };
+        let Ok((mut tree, _)) = documents::parse(source.texts()) else { return secrets };
         let mut used = BTreeMap::new();
         find_uses(&tree, &mut Vec::new(), &mut used);
         variables::fill(&mut tree, &|name| source.variable(name));
@@ -108,7 +108,7 @@ impl Secrets {
                     }
                 }
             }
-            Value::Null | Value::Unfilled(_) => {}
+            Value::Null | Value::Unresolved(_) => {}
         }
     }
 
@@ -197,7 +197,7 @@ fn find_uses(node: &SpannedNode, around: &mut Vec<(u64, u64)>, used: &mut BTreeM
                 around.pop();
             }
         }
-        Value::Null | Value::Unfilled(_) => {}
+        Value::Null | Value::Unresolved(_) => {}
     }
     around.pop();
 }

@@ -76,8 +76,8 @@ fn a_breaker_that_can_do_nothing_is_pointed_out() {
 #[test]
 fn a_rule_that_reads_no_requests_has_none() {
     let text = rule(&format!("{TWO}, circuit_breaker: {{}}")).replace("protocol: http, ", "");
-    let faults = bad(&text).to_string();
-    assert!(faults.contains("write `protocol: http`"), "{faults}");
+    let errors = bad(&text).to_string();
+    assert!(errors.contains("write `protocol: http`"), "{errors}");
 }
 
 #[test]

@@ -15,11 +15,11 @@ fn check(text: &str) -> Option<CheckKind> {
 fn said(loaded: Result<Loaded, Faults>) -> (String, String, String) {
     let all = match loaded {
         Ok(loaded) => loaded.warnings,
-        Err(faults) => faults.iter().cloned().collect(),
+        Err(errors) => errors.iter().cloned().collect(),
     };
     let [one] = &all[..] else { panic!("{all:?}") };
     let field = one.field.trim_start_matches("rules[0].health_check").to_owned();
-    (field, one.what.clone(), one.remedy.clone())
+    (field, one.message.clone(), one.hint.clone())
 }
 
 #[test]
@@ -70,7 +70,7 @@ fn what_is_sent_and_expected_may_hold_any_byte() {
 #[test]
 fn what_a_check_lacks_or_does_not_use_is_said_with_a_remedy() {
     let of = |text: &str| said(read_text(&rule(&format!("health_check: {{ {text} }}"))));
-    for (text, field, remedy) in [
+    for (text, field, hint) in [
         ("type: mysql", "", "CREATE USER tidegate@'%'"),
         ("type: redis, user: u", ".user", "add `password`"),
         ("send: 'PING'", ".send", "add `expect: '…'`"),
@@ -85,13 +85,13 @@ fn what_a_check_lacks_or_does_not_use_is_said_with_a_remedy() {
         ("on_down: cut", ".on_down", "keep"),
         ("type: none, on_down: reset", ".on_down", "another `type`"),
     ] {
-        if remedy.is_empty() {
+        if hint.is_empty() {
             let warnings = good(&rule(&format!("health_check: {{ {text} }}"))).warnings;
             assert_eq!(warnings.len(), 2, "{text}: {warnings:?}");
             continue;
         }
-        let (at, what, how) = of(text);
-        assert!(at == field && how.contains(remedy), "{text}: {at}: {what}; {how}");
+        let (at, message, how) = of(text);
+        assert!(at == field && how.contains(hint), "{text}: {at}: {message}; {how}");
     }
 }
 
@@ -102,8 +102,8 @@ fn mysql_is_not_to_be_checked_by_connecting() {
             "rules:\n  - {{ name: db, listen: \"127.0.0.1:1\", backends: [\"a:3306\"]{check} }}\n"
         )
     };
-    let (_, what, remedy) = said(read_text(&rule("")));
-    assert!(what.contains("max_connect_errors") && remedy.contains("type: mysql"), "{what}");
+    let (_, message, hint) = said(read_text(&rule("")));
+    assert!(message.contains("max_connect_errors") && hint.contains("type: mysql"), "{message}");
     for fine in ["type: mysql, user: u", "type: none", "port: 9200, type: http", "port: 9200"] {
         assert_eq!(good(&rule(&format!(", health_check: {{ {fine} }}"))).warnings, [], "{fine}");
     }

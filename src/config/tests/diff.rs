@@ -33,7 +33,7 @@ fn two_values(place: &Place) -> Option<[String; 2]> {
         Kind::Bool => ["true", "false"],
         Kind::Int(min, _) => return Some([min.to_string(), (min + 1).to_string()]),
         Kind::Rate | Kind::Ratio => ["7", "8"],
-        Kind::Words([Word::Now(first), Word::Now(second), ..]) => [*first, *second],
+        Kind::Words([Word::Name(first), Word::Name(second), ..]) => [*first, *second],
         Kind::Pairs(..) | Kind::PairsOfMore(..) => ["{ a: b }", "{ a: c }"],
         Kind::Map(..) => ["{ 503: a.html }", "{ 503: b.html }"],
         _ if place.key.name == "allow_methods" => ["[]", "TRACE"],

@@ -15,7 +15,7 @@ impl Dir {
 
     fn load(&self) -> Result<Loaded, String> {
         let dir = format!("{}/", self.0.path().display());
-        load(self.0.path()).map_err(|faults| faults.to_string().replace(&dir, ""))
+        load(self.0.path()).map_err(|errors| errors.to_string().replace(&dir, ""))
     }
 }
 
@@ -56,10 +56,10 @@ fn every_fault_and_warning_names_its_file() {
         ("b.yaml", "\nrules:\n  - { name: b, listen: \":1\", listen: \":2\", backends: [x] }\n"),
         ("c.yaml", "rules:\n  - { name: c, listen: \":3\" }\n"),
     ]);
-    let faults = dir.load().unwrap_err();
-    let places: Vec<_> = faults.lines().map(|line| line.split(": ").next().unwrap()).collect();
-    assert_eq!(places, ["a.yaml:1:15", "b.yaml:3:30", "b.yaml:3:55", "c.yaml:2:5"], "{faults}");
-    assert!(faults.contains("first on line 3"), "{faults}");
+    let errors = dir.load().unwrap_err();
+    let places: Vec<_> = errors.lines().map(|line| line.split(": ").next().unwrap()).collect();
+    assert_eq!(places, ["a.yaml:1:15", "b.yaml:3:30", "b.yaml:3:55", "c.yaml:2:5"], "{errors}");
+    assert!(errors.contains("first on line 3"), "{errors}");
 
     let dir = Dir::of(&[
         WEB,
@@ -78,12 +78,12 @@ fn what_there_may_be_one_of_stands_in_one_file() {
     let log = "log: { level: info }\n";
     let twice =
         Dir::of(&[WEB, ("a.yaml", log), ("b.yaml", log), ("c.yaml", "- 1\n"), ("d.yaml", "a: [")]);
-    let faults = twice.load().unwrap_err();
-    let faults: Vec<_> = faults.lines().collect();
-    assert_eq!(faults.len(), 3, "{faults:?}");
-    assert!(faults[0].starts_with("b.yaml:1:1: `log` is already set in "), "{faults:?}");
-    assert!(faults[1].starts_with("c.yaml:1:1: "), "{faults:?}");
-    assert!(faults[2].starts_with("d.yaml:"), "{faults:?}");
+    let errors = twice.load().unwrap_err();
+    let errors: Vec<_> = errors.lines().collect();
+    assert_eq!(errors.len(), 3, "{errors:?}");
+    assert!(errors[0].starts_with("b.yaml:1:1: `log` is already set in "), "{errors:?}");
+    assert!(errors[1].starts_with("c.yaml:1:1: "), "{errors:?}");
+    assert!(errors[2].starts_with("d.yaml:"), "{errors:?}");
 
     let empty = Dir::of(&[("lb.conf", log)]).load().unwrap_err();
     assert!(empty.ends_with("add a file with at least `rules:`"), "{empty}");

@@ -32,7 +32,7 @@ fn a_template_gets_its_translation_and_the_translation_is_clean() {
         (header, "%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%", "{client}"),
         (header, "$scheme://$http_host", "{scheme}://{host}"),
     ] {
-        assert_eq!(only_warning(&file(theirs)).remedy, format!("write `{ours}` in quotes"));
+        assert_eq!(only_warning(&file(theirs)).hint, format!("write `{ours}` in quotes"));
         assert_eq!(good(&file(ours)).warnings, []);
     }
 }
@@ -132,11 +132,11 @@ fn only_known_tokens_of_a_header_value_are_quoted() {
 #[test]
 fn the_query_hint_mentions_the_leading_question_mark() {
     for value in ["$args", "$query_string", "%[query]", "q $args"] {
-        let hint = only_warning(&header(value)).remedy;
+        let hint = only_warning(&header(value)).hint;
         assert!(hint.contains("`{query}` includes the leading `?`"), "{hint}");
     }
-    assert_eq!(only_warning(&header("$is_args$args")).remedy, "write `{query}` in quotes");
-    assert_eq!(only_warning(&header("$uri?$args")).remedy, "write `{path}?{query}` in quotes");
+    assert_eq!(only_warning(&header("$is_args$args")).hint, "write `{query}` in quotes");
+    assert_eq!(only_warning(&header("$uri?$args")).hint, "write `{path}?{query}` in quotes");
 }
 
 #[test]

@@ -86,10 +86,10 @@ impl Place {
     /// The faults of the key when the file holds nothing else.
     pub(super) fn reported(&self, value: &str) -> Vec<Fault> {
         let text = self.file(value);
-        let (_, _, mut faults) =
+        let (_, _, mut errors) =
             schema_check::check(&yaml::read(&text).unwrap(), schema::FILE, Vec::new());
-        faults.retain(|fault| fault.field == self.field);
-        faults
+        errors.retain(|error| error.field == self.field);
+        errors
     }
 
     /// The name in `UNGUARDED`.
@@ -149,9 +149,9 @@ fn every_key_that_guards_something_needs_a_value() {
             }
             Presence::Guard(_, guard) => {
                 assert_eq!(reported.len(), 1, "{}: {reported:?}", place.field);
-                assert!(reported[0].what.contains(guard.without), "{reported:?}");
+                assert!(reported[0].message.contains(guard.without), "{reported:?}");
                 assert!(
-                    reported[0].remedy.contains("remove the key if that is intended"),
+                    reported[0].hint.contains("remove the key if that is intended"),
                     "{reported:?}"
                 );
                 assert_eq!(reported[0].line, Some(1));
@@ -201,7 +201,7 @@ fn a_section_that_protects_nothing_is_a_fault() {
         ("access.alow", "access: { alow: [10.0.0.0/8] }"),
         ("access.allow[0]", "access: { allow: [~, 10.0.0.0/8] }"),
     ] {
-        let reported: Vec<_> = bad(&rule(text)).iter().map(|fault| fault.field.clone()).collect();
+        let reported: Vec<_> = bad(&rule(text)).iter().map(|error| error.field.clone()).collect();
         assert_eq!(reported, [format!("rules[0].{field}")], "{text}");
     }
 }

@@ -43,7 +43,7 @@ fn every_suggested_value_is_valid_for_its_key() {
             continue;
         }
         let errors = MISTAKES.split(' ').flat_map(|text| place.reported(&format!("'{text}'")));
-        let hints: BTreeSet<_> = errors.map(|error| error.remedy).collect();
+        let hints: BTreeSet<_> = errors.map(|error| error.hint).collect();
         for hint in &hints {
             for value in suggestions(hint) {
                 tested += 1;
@@ -186,6 +186,6 @@ fn reserved_keys_are_never_suggested() {
         (rule("zone: a"), "`backends:`"),
     ] {
         let errors = bad(&text);
-        assert!(errors.iter().all(|error| !error.remedy.contains(reserved)), "{errors}");
+        assert!(errors.iter().all(|error| !error.hint.contains(reserved)), "{errors}");
     }
 }

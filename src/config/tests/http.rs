@@ -2,7 +2,7 @@
 
 mod auth;
 mod compression;
-mod faults;
+mod errors;
 mod inherited;
 mod matches;
 mod pages;
@@ -33,7 +33,7 @@ fn http_rule(more: &str) -> String {
 #[track_caller]
 fn loaded(more: &str) -> Loaded {
     let text = http_rule(more);
-    read_http(&text, Path::new("/nowhere")).unwrap_or_else(|faults| panic!("{text}\n{faults}"))
+    read_http(&text, Path::new("/nowhere")).unwrap_or_else(|errors| panic!("{text}\n{errors}"))
 }
 
 #[track_caller]
@@ -131,13 +131,13 @@ fn the_designs_example_is_read_whole_and_only_what_is_not_served_or_contradicts_
     let dir = tempfile::tempdir().unwrap();
     certs::write(&dir.path().join("a"), &["localhost"]);
     std::fs::write(dir.path().join("htpasswd"), USERS).unwrap();
-    let faults = read_http(DESIGN, dir.path()).unwrap_err();
-    let shown: Vec<_> = faults.iter().map(|f| format!("{}: {}", f.field, f.what)).collect();
+    let errors = read_http(DESIGN, dir.path()).unwrap_err();
+    let shown: Vec<_> = errors.iter().map(|f| format!("{}: {}", f.field, f.message)).collect();
     let expected = [
         "routes[0].match.path_prefix: cannot be combined with `path`",
         "routes[0].respond: cannot be combined with `backends`",
     ];
-    assert_eq!(shown, expected.map(|fault| format!("rules[0].{fault}")), "{faults}");
+    assert_eq!(shown, expected.map(|error| format!("rules[0].{error}")), "{errors}");
 
     let served: String = DESIGN
         .lines()
@@ -147,7 +147,7 @@ fn the_designs_example_is_read_whole_and_only_what_is_not_served_or_contradicts_
         })
         .map(|line| line.replace("path: /exact, path_regex: \"^/v[0-9]+/\", ", "") + "\n")
         .collect();
-    let loaded = read_http(&served, dir.path()).unwrap_or_else(|faults| panic!("{faults}"));
+    let loaded = read_http(&served, dir.path()).unwrap_or_else(|errors| panic!("{errors}"));
     let warned: Vec<_> = loaded.warnings.iter().map(|warning| &*warning.field).collect();
     assert_eq!(warned, ["rules[0].circuit_breaker"], "it has one backend");
     let rule = &loaded.plan.rules[0];
@@ -170,7 +170,7 @@ fn the_designs_example_is_read_whole_and_only_what_is_not_served_or_contradicts_
 #[test]
 fn every_key_reaches_the_plan() {
     let Loaded { plan, warnings, .. } =
-        read_http(EVERY_KEY, Path::new("/nowhere")).unwrap_or_else(|faults| panic!("{faults}"));
+        read_http(EVERY_KEY, Path::new("/nowhere")).unwrap_or_else(|errors| panic!("{errors}"));
     // `auto`, though no backend is reached by TLS.
     let warned: Vec<_> = warnings.iter().map(|warning| &*warning.field).collect();
     assert_eq!(warned, ["rules[0].http.backend_protocol"]);

@@ -18,8 +18,8 @@ pub(super) fn reference() -> String {
 
 fn finishes(text: &str) {
     // With or without faults: it must end, and its faults must print.
-    if let Err(faults) = read_text(text) {
-        assert!(!faults.is_empty() && !faults.to_string().is_empty());
+    if let Err(errors) = read_text(text) {
+        assert!(!errors.is_empty() && !errors.to_string().is_empty());
     }
 }
 

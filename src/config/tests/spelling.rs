@@ -124,7 +124,7 @@ fn variables_are_those_of_the_environment() {
 
 #[test]
 fn what_can_never_match_or_mean_one_thing_is_refused_with_what_to_write() {
-    for (text, remedy) in [
+    for (text, hint) in [
         ("connect_timeout: 3", "write `3s` for seconds, `3ms` for thousandths"),
         ("idle_timeout: 10M", "write `10m` for minutes, `300d` for months"),
         ("panic_threshold: 0.5", "write `50%` or `0.5%`"),
@@ -134,8 +134,8 @@ fn what_can_never_match_or_mean_one_thing_is_refused_with_what_to_write() {
             "write `[h2, http/1.1]`",
         ),
     ] {
-        let faults = bad(&rule(text));
-        assert_eq!(faults.iter().next().unwrap().remedy, remedy, "{text}");
+        let errors = bad(&rule(text));
+        assert_eq!(errors.iter().next().unwrap().hint, hint, "{text}");
     }
 }
 
@@ -151,7 +151,7 @@ fn the_access_log_may_be_switched_off_in_any_word() {
 
 #[test]
 fn a_rate_in_other_words_is_answered_by_ours() {
-    for (written, remedy) in [
+    for (written, hint) in [
         ("100/s", "write `{ limit: 100, window: 1s }`"),
         ("100r/s", "write `{ limit: 100, window: 1s }`"),
         ("100", "write `{ limit: 100, window: 1s }`"),
@@ -165,16 +165,16 @@ fn a_rate_in_other_words_is_answered_by_ours() {
         ("{ requests_per_minute: 600 }", "write `limit: 600` and `window: 1m`"),
         ("{ requests_per_unit: 5, unit: hour }", "write `limit: 5` and `window: 1h`"),
     ] {
-        let faults = bad(&rule(&format!("rate_limit: {written}")));
-        let remedies: Vec<&str> = faults.iter().map(|fault| &*fault.remedy).collect();
-        assert_eq!(remedies, [remedy], "{written}");
+        let errors = bad(&rule(&format!("rate_limit: {written}")));
+        let hints: Vec<&str> = errors.iter().map(|error| &*error.hint).collect();
+        assert_eq!(hints, [hint], "{written}");
         // What it says is taken.
-        let ours = remedy.trim_start_matches("write ").replace('`', "").replace(" and ", ", ");
+        let ours = hint.trim_start_matches("write ").replace('`', "").replace(" and ", ", ");
         let ours = format!("{{ {} }}", ours.trim_matches(['{', '}', ' ']));
         good(&rule(&format!("rate_limit: {ours}")));
     }
-    let faults = bad(&rule("rate_limit: { requests_per_second: 100r/s }"));
-    assert_eq!(faults.iter().next().unwrap().remedy, "write `100`");
+    let errors = bad(&rule("rate_limit: { requests_per_second: 100r/s }"));
+    assert_eq!(errors.iter().next().unwrap().hint, "write `100`");
     let word = |key: &str| {
         digest(&rule(&format!("rate_limit: {{ {key}: fixed_window, limit: 5, window: 1s }}")))
     };

@@ -33,7 +33,7 @@ impl Dir {
 
     #[track_caller]
     fn loaded(&self, more: &str) -> Loaded {
-        self.parse(&rule(more)).unwrap_or_else(|faults| panic!("{more}\n{faults}"))
+        self.parse(&rule(more)).unwrap_or_else(|errors| panic!("{more}\n{errors}"))
     }
 
     #[track_caller]
@@ -54,8 +54,8 @@ impl Dir {
     fn reported(&self, more: &str) -> Vec<String> {
         match self.parse(&rule(more)) {
             Ok(_) => panic!("accepted:\n{more}"),
-            Err(faults) => {
-                faults.iter().map(|f| format!("{}: {}; {}", f.field, f.what, f.remedy)).collect()
+            Err(errors) => {
+                errors.iter().map(|f| format!("{}: {}; {}", f.field, f.message, f.hint)).collect()
             }
         }
     }
@@ -63,7 +63,7 @@ impl Dir {
     #[track_caller]
     fn warned(&self, more: &str) -> Vec<String> {
         let warnings = self.loaded(more).warnings;
-        warnings.iter().map(|f| format!("{}: {}", f.field, f.what)).collect()
+        warnings.iter().map(|f| format!("{}: {}", f.field, f.message)).collect()
     }
 }
 
@@ -232,8 +232,8 @@ fn a_file_that_is_gone_or_empty_opens_nothing() {
             ("cluster.keys_file", format!("{}cluster: {{ keys_file: {file} }}", rule(""))),
             ("admin.token_file", format!("{}admin: {{ token_file: {file} }}", rule(""))),
         ] {
-            let faults = dir.parse(&text).expect_err(field);
-            let fields: Vec<_> = faults.iter().map(|fault| fault.field.as_str()).collect();
+            let errors = dir.parse(&text).expect_err(field);
+            let fields: Vec<_> = errors.iter().map(|error| error.field.as_str()).collect();
             assert_eq!(fields, [field], "{file}");
         }
     }
@@ -321,7 +321,7 @@ fn a_route_is_for_a_name_or_a_protocol_and_each_pair_has_one() {
     let routes = plan.tls.unwrap().routes;
     assert_eq!(routes[0].alpn, [b"h2".to_vec(), b"http/1.1".to_vec()]);
     assert_eq!((routes[3].server_name.as_ref(), &routes[3].alpn), (None, &vec![b"h2".to_vec()]));
-    for (written, at, what) in [
+    for (written, at, message) in [
         ("{ TO }", "routes[0]: ", "has no match condition"),
         ("{ alpn: [], TO }", "routes[0]: ", "has no match condition"),
         (
@@ -339,7 +339,7 @@ fn a_route_is_for_a_name_or_a_protocol_and_each_pair_has_one() {
     ] {
         let reported = dir.reported(&passing(written));
         assert!(reported[0].starts_with(&format!("rules[0].tls.{at}")), "{written}: {reported:?}");
-        assert!(reported[0].contains(what), "{written}: {reported:?}");
+        assert!(reported[0].contains(message), "{written}: {reported:?}");
     }
 }
 
@@ -383,7 +383,7 @@ backend_tls: { ca: ca.crt }",
 
     let only = |tls: &str| {
         let text = format!("rules: [{{ listen: \"127.0.0.1:80\", backends: [], tls: {tls} }}]");
-        dir.parse(&text).map_err(|faults| faults.to_string())
+        dir.parse(&text).map_err(|errors| errors.to_string())
     };
     let routed = "{ mode: passthrough, routes: [{ server_name: a.b, backends: [\"c:1\"] }] }";
     let loaded = only(routed).unwrap();
@@ -435,7 +435,7 @@ fn tls_towards_backends_has_one_trust_and_a_backend_may_have_its_own() {
       - { address: \"d:1\", server_name: D.internal }
       - { address: \"e:1\", server_name: \"::1\" }
 ";
-    let loaded = dir.parse(text).unwrap_or_else(|faults| panic!("{faults}"));
+    let loaded = dir.parse(text).unwrap_or_else(|errors| panic!("{errors}"));
     assert_eq!(loaded.warnings, []);
     let pool = &loaded.plan.rules[0].pool;
     let [a, b, c, d, e] = &*pool.backends else { panic!() };
@@ -509,8 +509,8 @@ fn authorization_is_read_in_both_forms() {
         let reported = dir.reported(&format!("{tls}authorization: {{ rules: [{bad}] }}"));
         assert_eq!(reported.len(), 1, "{reported:?}");
         assert!(reported[0].starts_with("rules[0].authorization.rules[0]: "), "{reported:?}");
-        let remedies = ["write IDENTITY-allow-BACKEND or", "write the backend as it stands"];
-        assert!(remedies.iter().any(|remedy| reported[0].contains(remedy)), "{reported:?}");
+        let hints = ["write IDENTITY-allow-BACKEND or", "write the backend as it stands"];
+        assert!(hints.iter().any(|hint| reported[0].contains(hint)), "{reported:?}");
     }
     let reported =
         dir.reported(&format!("{tls}authorization: {{ rules: [{{ backend: \"a:1\" }}] }}"));
@@ -773,7 +773,7 @@ fn the_digest_ignores_the_paths_of_files_and_nothing_else() {
             "rules: [{{ listen: \"127.0.0.1:80\", backends: [{}], tls: {tls} {more} }}]",
             backend.replace("CA", ca)
         );
-        dir.parse(&text).unwrap_or_else(|faults| panic!("{faults}")).plan.digest
+        dir.parse(&text).unwrap_or_else(|errors| panic!("{errors}")).plan.digest
     };
     let one = digest(
         "{ cert: a.crt, key: a.key, ocsp: a.der, client_ca: ca.crt, client_crl: ca.crl, \
@@ -883,12 +883,12 @@ fn files_are_read_again_each_once_and_all_faults_are_reported() {
 
     fs::write(dir.0.path().join("b.key"), "no key").unwrap();
     fs::remove_file(dir.0.path().join("ca.crl")).unwrap();
-    let (_, faults) = plan.reload_material();
-    let reported: Vec<_> = faults.iter().map(ToString::to_string).collect();
+    let (_, errors) = plan.reload_material();
+    let reported: Vec<_> = errors.iter().map(ToString::to_string).collect();
     assert_eq!(reported.len(), 2, "{reported:?}");
     assert!(
         reported[0].contains("ca.crl cannot be read") || reported[1].contains("ca.crl"),
         "{reported:?}"
     );
-    assert!(reported.iter().any(|fault| fault.contains("b.key contains no key")), "{reported:?}");
+    assert!(reported.iter().any(|error| error.contains("b.key contains no key")), "{reported:?}");
 }

@@ -31,21 +31,21 @@ pub(super) fn plan(
         let own = backends.iter().map(|backend| &backend.address);
         if let Some(backend) = backend.as_ref().filter(|backend| !may_be_of(backend, own)) {
             // The backend may be added by command, so the rule may apply later.
-            let what = format!("the rule has no backend {backend}");
-            diagnostics.warn(&here, what, "use one of the rule's backends, or add this backend");
+            let message = format!("the rule has no backend {backend}");
+            diagnostics.warn(&here, message, "use one of the rule's backends, or add this backend");
         }
         if let Some(sign) = doubtful_sign(identity) {
             let at = format!("{here}.identity");
             let at = if diagnostics.positions.has(&at) { &at } else { &here };
-            let what = format!(
+            let message = format!(
                 "{identity:?} is probably not the intended name, because `{sign}` is \
                          matched literally"
             );
-            let remedy = "write `*` to match any characters";
+            let hint = "write `*` to match any characters";
             match action {
                 // The clients that it means would be served.
-                file::Permission::Deny => diagnostics.fault(at, what, remedy),
-                file::Permission::Allow => diagnostics.warn(at, what, remedy),
+                file::Permission::Deny => diagnostics.error(at, message, hint),
+                file::Permission::Allow => diagnostics.warn(at, message, hint),
             }
         }
         let route = route.as_ref().map(|route| route.0.clone());
@@ -60,11 +60,11 @@ pub(super) fn plan(
         if action == Permission::Deny
             && let Some(first) = rules.iter().filter(allows).find(|earlier| earlier.covers(&rule))
         {
-            let what = format!(
+            let message = format!(
                 "has no effect, because the earlier rule `{}` allows the same access",
                 first.text
             );
-            diagnostics.fault(&here, what, "put the deny rule first");
+            diagnostics.error(&here, message, "put the deny rule first");
         }
         rules.push(rule);
     }
@@ -81,14 +81,14 @@ fn check_route(
 ) {
     let named = |one: &&TlsRoute| one.server_name.as_deref() == Some(route);
     if !routes.iter().any(|one| named(&one)) {
-        let what = format!("the rule has no route for {route}");
-        let remedy = "use the `server_name` of one of its `tls.routes`";
-        diagnostics.fault(&format!("{here}.route"), what, remedy);
+        let message = format!("the rule has no route for {route}");
+        let hint = "use the `server_name` of one of its `tls.routes`";
+        diagnostics.error(&format!("{here}.route"), message, hint);
     } else if let Some(backend) = backend
         && !may_be_of(backend, routes.iter().filter(named).flat_map(|one| &one.backends))
     {
-        let what = format!("the route for {route} does not include {backend}");
-        diagnostics.fault(&format!("{here}.backend"), what, "use one of the route's backends");
+        let message = format!("the route for {route} does not include {backend}");
+        diagnostics.error(&format!("{here}.backend"), message, "use one of the route's backends");
     }
 }
 
@@ -104,7 +104,7 @@ pub(super) fn require_identity(
     if rule.tls.as_ref().is_some_and(|tls| tls.client_ca.is_some() || written) {
         return;
     }
-    let (what, remedy) = match &rule.tls {
+    let (message, hint) = match &rule.tls {
         Some(tls) if tls.mode == Mode::Passthrough => (
             "requires a client identity, but `mode: passthrough` cannot read client \
              certificates",
@@ -115,7 +115,7 @@ pub(super) fn require_identity(
             "add `client_ca:` to the rule's `tls:`, or remove this key",
         ),
     };
-    diagnostics.fault(&context.field(key), what, remedy);
+    diagnostics.error(&context.field(key), message, hint);
 }
 
 /// A warning where `default` allows what the rules seem to deny: rules that deny do not match a
@@ -132,12 +132,12 @@ pub(super) fn check_default(
         return;
     }
     if !rules.any(denies) {
-        let what = "denies no client, because there is no deny rule and `default` is `allow`";
-        diagnostics.warn(&format!("{at}.authorization"), what, "write `default: deny`");
+        let message = "denies no client, because there is no deny rule and `default` is `allow`";
+        diagnostics.warn(&format!("{at}.authorization"), message, "write `default: deny`");
     } else if tls.client_auth == Some(ClientAuth::Optional) {
-        let what = "clients without a certificate match only `default`, which allows everything";
-        let remedy = "write `default: deny` with allow rules, or `client_auth: required`";
-        diagnostics.warn(&format!("{at}.authorization"), what, remedy);
+        let message = "clients without a certificate match only `default`, which allows everything";
+        let hint = "write `default: deny` with allow rules, or `client_auth: required`";
+        diagnostics.warn(&format!("{at}.authorization"), message, hint);
     }
 }
 

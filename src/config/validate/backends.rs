@@ -38,9 +38,9 @@ pub(super) fn rule_tls(context: RuleContext<'_>, diagnostics: &mut Diagnostics<'
     let here = context.field("backend_tls");
     let plan = default_tls(written, &here, diagnostics);
     if rule.tls.as_ref().is_some_and(|tls| tls.mode == Mode::Passthrough) {
-        let what = "backends receive TLS within TLS, because `mode: passthrough` does not \
+        let message = "backends receive TLS within TLS, because `mode: passthrough` does not \
                     decrypt the client's";
-        diagnostics.warn(&here, what, "remove it, or write `mode: terminate`");
+        diagnostics.warn(&here, message, "remove it, or write `mode: terminate`");
     }
     plan
 }
@@ -77,22 +77,22 @@ pub(super) fn plans(
         };
         let here = format!("{list}[{i}]");
         if let Some(first) = first.insert(address.clone(), i) {
-            let what = format!("{address} duplicates backends[{first}]");
-            diagnostics.fault(
+            let message = format!("{address} duplicates backends[{first}]");
+            diagnostics.error(
                 &format!("{here}.address"),
-                what,
+                message,
                 "keep one, and set its share with `weight`",
             );
         }
         let has_tls = backend.tls.as_ref().map_or(default.enabled, |tls| tls.enabled);
         if by_scheme.is_some_and(|by_scheme| by_scheme != has_tls) {
-            let (what, scheme) = match has_tls {
+            let (message, scheme) = match has_tls {
                 true => ("uses `http://`, but TLS is enabled for this backend", "https://"),
                 false => ("uses `https://`, but TLS is disabled for this backend", "http://"),
             };
-            diagnostics.fault(
+            diagnostics.error(
                 &format!("{here}.address"),
-                what,
+                message,
                 format!("write `{scheme}{address}`"),
             );
         }
@@ -135,12 +135,12 @@ fn tls_of_backend(
     let Some(name) = &backend.server_name else { return plan };
     let field = format!("{here}.server_name");
     if !has {
-        let what = "has no effect, because this backend does not use TLS";
-        diagnostics.warn(&field, what, "add `backend_tls:` to the rule, or remove it");
+        let message = "has no effect, because this backend does not use TLS";
+        diagnostics.warn(&field, message, "add `backend_tls:` to the rule, or remove it");
     }
     if backend.tls.as_ref().is_some_and(|tls| tls.server_name.is_some()) {
-        let what = "conflicts with `tls.server_name` of this backend";
-        diagnostics.fault(&field, what, "keep one of them");
+        let message = "conflicts with `tls.server_name` of this backend";
+        diagnostics.error(&field, message, "keep one of them");
     }
     let server_name = Some(name.0.clone());
     plan.map(|plan| Arc::new(OriginatePlan { server_name, ..(*plan).clone() }))

@@ -27,9 +27,9 @@ pub(super) fn warn_of_mysql(pool: &PoolPlan, at: &str, diagnostics: &mut Diagnos
     let port = |backend: &BackendPlan| pool.check.port.unwrap_or(backend.address.port);
     let plain = pool.check.kind == Some(CheckKind::Tcp);
     if plain && pool.backends.iter().any(|backend| port(backend) == MYSQL_PORT) {
-        let what = "MySQL counts each TCP-only health check as a connection error, and blocks \
+        let message = "MySQL counts each TCP-only health check as a connection error, and blocks \
                     this node after `max_connect_errors` of them";
-        diagnostics.warn(at, what, "write `type: mysql` and a `user`, or `type: none`");
+        diagnostics.warn(at, message, "write `type: mysql` and a `user`, or `type: none`");
     }
 }
 
@@ -37,8 +37,8 @@ pub(super) fn warn_of_mysql(pool: &PoolPlan, at: &str, diagnostics: &mut Diagnos
 fn warn_of_unused(check: &HealthCheck, at: &str, diagnostics: &mut Diagnostics<'_>) {
     use CheckType::{Grpc, Http, Mysql, Postgresql, Redis, Tcp};
     if check.kind == CheckType::None && check.on_down == OnDown::Reset {
-        let what = "has no effect, because health checks are disabled";
-        diagnostics.warn(&format!("{at}.on_down"), what, "write another `type`, or remove it");
+        let message = "has no effect, because health checks are disabled";
+        diagnostics.warn(&format!("{at}.on_down"), message, "write another `type`, or remove it");
     }
     let http = (&[Http][..], "an HTTP check", "write `type: http`, or remove it");
     let host = (&[Http, Grpc][..], "an HTTP or gRPC check", "write `type: http`, or remove it");
@@ -54,7 +54,7 @@ fn warn_of_unused(check: &HealthCheck, at: &str, diagnostics: &mut Diagnostics<'
         "remove it; the MySQL check uses an account without a password, and the PostgreSQL \
          check does not authenticate",
     );
-    for (key, written, (types, by, remedy)) in [
+    for (key, written, (types, by, hint)) in [
         ("path", check.path.is_some(), http),
         ("host", check.host.is_some(), host),
         ("expect_status", check.expect_status.is_some(), http),
@@ -67,7 +67,7 @@ fn warn_of_unused(check: &HealthCheck, at: &str, diagnostics: &mut Diagnostics<'
         ("service", check.service.is_some(), grpc),
     ] {
         if written && !types.contains(&check.kind) {
-            diagnostics.warn(&format!("{at}.{key}"), format!("is used only by {by}"), remedy);
+            diagnostics.warn(&format!("{at}.{key}"), format!("is used only by {by}"), hint);
         }
     }
 }
@@ -82,12 +82,8 @@ fn kind(check: &HealthCheck, at: &str, diagnostics: &mut Diagnostics<'_>) -> Opt
         CheckType::Tcp if check.send.is_none() && check.expect.is_none() => CheckKind::Tcp,
         CheckType::Tcp => {
             if check.expect.is_none() {
-                let remedy = "add `expect: '…'` with text that a healthy response contains";
-                diagnostics.fault(
-                    &format!("{at}.send"),
-                    "the response would not be checked",
-                    remedy,
-                );
+                let hint = "add `expect: '…'` with text that a healthy response contains";
+                diagnostics.error(&format!("{at}.send"), "the response would not be checked", hint);
             }
             CheckKind::Exchange { send: bytes(&check.send), expect: bytes(&check.expect) }
         }
@@ -108,11 +104,11 @@ fn kind(check: &HealthCheck, at: &str, diagnostics: &mut Diagnostics<'_>) -> Opt
         },
         CheckType::Mysql => {
             if check.user.is_none() {
-                let what = "a MySQL check must log in, or the server blocks this node after \
+                let message = "a MySQL check must log in, or the server blocks this node after \
                             `max_connect_errors` checks";
-                let remedy = "write `user: tidegate`, and create that user without a password \
+                let hint = "write `user: tidegate`, and create that user without a password \
                               or privileges: CREATE USER tidegate@'%'";
-                diagnostics.fault(at, what, remedy);
+                diagnostics.error(at, message, hint);
             }
             CheckKind::Mysql { user: check.user.clone().unwrap_or_default() }
         }
@@ -123,8 +119,8 @@ fn kind(check: &HealthCheck, at: &str, diagnostics: &mut Diagnostics<'_>) -> Opt
         }
         CheckType::Redis => {
             if check.user.is_some() && check.password.is_none() {
-                let remedy = "add `password`, or remove `user`";
-                diagnostics.fault(&format!("{at}.user"), "requires a password", remedy);
+                let hint = "add `password`, or remove `user`";
+                diagnostics.error(&format!("{at}.user"), "requires a password", hint);
             }
             CheckKind::Redis {
                 user: check.user.clone(),

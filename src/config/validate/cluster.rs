@@ -21,13 +21,13 @@ pub(super) fn plan(
     let keys = keys(cluster, dir, diagnostics);
     if has_keys(cluster, diagnostics) {
         if cluster.insecure {
-            let what = "has no effect, because gossip is encrypted";
-            diagnostics.warn("cluster.insecure", what, "remove it");
+            let message = "has no effect, because gossip is encrypted";
+            diagnostics.warn("cluster.insecure", message, "remove it");
         }
     } else if cluster.insecure {
-        let what = "allows plaintext gossip on public networks";
-        let remedy = format!("{SEAL_REMEDY}, or remove this key if all addresses are private");
-        diagnostics.warn("cluster.insecure", what, remedy);
+        let message = "allows plaintext gossip on public networks";
+        let hint = format!("{ENCRYPTION_HINT}, or remove this key if all addresses are private");
+        diagnostics.warn("cluster.insecure", message, hint);
     } else {
         require_private("cluster.bind_addr", bind.ip(), diagnostics);
         if cluster.sync_addr.is_some() {
@@ -46,11 +46,11 @@ pub(super) fn plan(
         && advertise.is_ipv6()
         && bind.is_ipv4()
     {
-        let what =
+        let message =
             format!("bind_addr {bind} is IPv4, so it cannot receive packets sent to {advertise}");
-        diagnostics.fault(
+        diagnostics.error(
             "cluster.advertise_addr",
-            what,
+            message,
             format!("write an IPv4 address, or `bind_addr: \"[::]:{}\"`", bind.port()),
         );
     }
@@ -76,7 +76,7 @@ pub(super) fn plan(
 }
 
 /// The remedy where gossip is plaintext.
-const SEAL_REMEDY: &str =
+const ENCRYPTION_HINT: &str =
     "encrypt gossip (`tidegate keys generate` creates a file for `keys_file`)";
 
 /// Whether keys were written; refused ones already have their fault.
@@ -93,13 +93,13 @@ fn keys(cluster: &file::Cluster, dir: &Path, diagnostics: &mut Diagnostics<'_>) 
     let ring = match keys_file::read(&read) {
         Ok(ring) => Arc::new(ring),
         Err(error) => {
-            diagnostics.fault("cluster.keys_file", error.to_string(), error.remedy());
+            diagnostics.error("cluster.keys_file", error.to_string(), error.remedy());
             return None;
         }
     };
     if keys_file::open_to_others(&read) {
-        let what = format!("{} is readable by other users", path.display());
-        diagnostics.warn("cluster.keys_file", what, format!("chmod 600 {}", path.display()));
+        let message = format!("{} is readable by other users", path.display());
+        diagnostics.warn("cluster.keys_file", message, format!("chmod 600 {}", path.display()));
     }
     Some(Keys { file: path, ring })
 }
@@ -108,8 +108,8 @@ fn plaintext_until(cluster: &file::Cluster, diagnostics: &mut Diagnostics<'_>) -
     const FIELD: &str = "cluster.accept_plaintext_until";
     let until = cluster.accept_plaintext_until.as_ref()?.0.0;
     if !has_keys(cluster, diagnostics) {
-        let what = "has no effect without `keys_file`, because all gossip is plaintext";
-        diagnostics.fault(FIELD, what, "add `keys_file`, or remove it");
+        let message = "has no effect without `keys_file`, because all gossip is plaintext";
+        diagnostics.error(FIELD, message, "add `keys_file`, or remove it");
     } else if until <= time::unix_ms() {
         diagnostics.warn(
             FIELD,
@@ -117,8 +117,8 @@ fn plaintext_until(cluster: &file::Cluster, diagnostics: &mut Diagnostics<'_>) -
             "remove it",
         );
     } else {
-        let what = "until this time, anyone who can reach the gossip port can join";
-        diagnostics.warn(FIELD, what, "remove it when all nodes have keys");
+        let message = "until this time, anyone who can reach the gossip port can join";
+        diagnostics.warn(FIELD, message, "remove it when all nodes have keys");
     }
     Some(until)
 }
@@ -126,11 +126,12 @@ fn plaintext_until(cluster: &file::Cluster, diagnostics: &mut Diagnostics<'_>) -
 /// Plaintext must not cross a public network unless the user asks for it.
 fn require_private(field: &str, ip: IpAddr, diagnostics: &mut Diagnostics<'_>) {
     if is_public(ip) {
-        let what = format!("{ip} is a public address, and gossip without `keys_file` is plaintext");
-        let remedy = format!(
-            "{SEAL_REMEDY}, use a private address, or write `insecure: true` to accept the risk"
+        let message =
+            format!("{ip} is a public address, and gossip without `keys_file` is plaintext");
+        let hint = format!(
+            "{ENCRYPTION_HINT}, use a private address, or write `insecure: true` to accept the risk"
         );
-        diagnostics.fault(field, what, remedy);
+        diagnostics.error(field, message, hint);
     }
 }
 

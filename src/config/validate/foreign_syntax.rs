@@ -4,8 +4,8 @@ mod log_output;
 mod placeholders;
 
 use super::Diagnostics;
-use crate::config::fault::{Problem, quote};
-use crate::config::file::Clean;
+use crate::config::error::{Problem, quote};
+use crate::config::file::Yaml;
 use crate::config::schema::Kind;
 use crate::config::schema::walk::{TextValue, for_each_text};
 use crate::http::template::Template;
@@ -18,7 +18,7 @@ const MAX_LISTED: usize = 8;
 
 /// Reports at most one warning per value. A redirect that is invalid anyway gets its hint in an
 /// error instead, because warnings are not shown for an invalid configuration.
-pub(super) fn check(file: &Clean, diagnostics: &mut Diagnostics<'_>) {
+pub(super) fn check(file: &Yaml, diagnostics: &mut Diagnostics<'_>) {
     for_each_text(file, |value| {
         let Some(context) = context(&value) else { return };
         let is_rejected = context == Context::Redirect && !is_valid_template(value.text, context);
@@ -26,8 +26,8 @@ pub(super) fn check(file: &Clean, diagnostics: &mut Diagnostics<'_>) {
             placeholder(value.text, context, is_rejected).or_else(|| special_value(&value));
         let Some(problem) = problem else { return };
         match is_rejected {
-            true => diagnostics.fault(value.field, problem.what, problem.remedy),
-            false => diagnostics.warn(value.field, problem.what, problem.remedy),
+            true => diagnostics.error(value.field, problem.message, problem.hint),
+            false => diagnostics.warn(value.field, problem.message, problem.hint),
         }
     });
 }
@@ -59,7 +59,7 @@ fn placeholder(text: &str, context: Context, is_rejected: bool) -> Option<Proble
         _ => quote(&text[shown.range.clone()]),
     };
     let effect = if is_rejected { "is not supported" } else { "is used literally" };
-    let what = format!("{token} looks like {}, but {effect}", shown.syntax.description());
+    let message = format!("{token} looks like {}, but {effect}", shown.syntax.description());
     let hint = match (context, shown.syntax) {
         (_, Syntax::Capture) => {
             "regex captures are not supported; use `strip_prefix` and `rewrite_prefix` to change \
@@ -90,7 +90,7 @@ fn placeholder(text: &str, context: Context, is_rejected: bool) -> Option<Proble
                 .to_owned()
         }
     };
-    Some(Problem::new(what, hint))
+    Some(Problem::new(message, hint))
 }
 
 /// The hint for a template, if every placeholder has an equivalent and the result is valid.

@@ -20,7 +20,7 @@ use super::backends::DefaultTls;
 use super::context::RuleContext;
 use super::{Diagnostics, limits};
 use crate::base::RuleName;
-use crate::config::fault::quote;
+use crate::config::error::quote;
 use crate::config::file::{self, BackendReuse, PathForm};
 use crate::http::forward::Disclosure;
 use crate::proxy::http_plan::{HttpOptions, HttpPlan, RouteAction, RouteMatch, RoutePlan};
@@ -50,8 +50,8 @@ pub(super) fn plan(
     options.compression =
         compression::plan(rule.compression.as_ref(), &options, context, diagnostics);
     if rule.rewrite_prefix.is_some() && rule.strip_prefix.is_none() {
-        let what = "there is no prefix to replace";
-        diagnostics.fault(&context.field("rewrite_prefix"), what, "add `strip_prefix:`");
+        let message = "there is no prefix to replace";
+        diagnostics.error(&context.field("rewrite_prefix"), message, "add `strip_prefix:`");
     }
     let request_headers =
         headers::plan(&rule.request_headers, "request_headers", context, diagnostics);
@@ -83,14 +83,15 @@ pub(super) fn plan(
         }
         // A target that is missing was reported.
         let whole = !matches!(&route.action, RouteAction::Redirect { to, .. } if to.is_empty());
-        if whole && let Err(fault) = HttpRule::check(&route) {
-            diagnostics.fault(&at, fault.to_string(), "see docs/routing.md for the syntax");
+        if whole && let Err(error) = HttpRule::check(&route) {
+            diagnostics.error(&at, error.to_string(), "see docs/routing.md for the syntax");
         }
         let limits = rule.rate_limit.iter().flatten().count() + route.rate_limits.len();
         if limits > MOST_REQUEST_LIMITS {
-            let what = format!("{limits} rate limits apply to one request, including the rule's");
-            let remedy = format!("keep at most {MOST_REQUEST_LIMITS}");
-            diagnostics.fault(&format!("{at}.rate_limit"), what, &remedy);
+            let message =
+                format!("{limits} rate limits apply to one request, including the rule's");
+            let hint = format!("keep at most {MOST_REQUEST_LIMITS}");
+            diagnostics.error(&format!("{at}.rate_limit"), message, &hint);
         }
         routes.push(route);
     }
@@ -99,19 +100,27 @@ pub(super) fn plan(
         let other = written_as[behind];
         match part {
             None => {
-                let what = format!("routes[{other}] matches the same requests");
-                diagnostics.fault(&at, what, "keep one, and use `groups:` if both have backends");
+                let message = format!("routes[{other}] matches the same requests");
+                diagnostics.error(
+                    &at,
+                    message,
+                    "keep one, and use `groups:` if both have backends",
+                );
             }
             Some(part) => {
-                let what = format!("routes[{other}] already matches {}", quote(&part));
-                diagnostics.warn(&format!("{at}.match"), what, "remove it from one of the routes");
+                let message = format!("routes[{other}] already matches {}", quote(&part));
+                diagnostics.warn(
+                    &format!("{at}.match"),
+                    message,
+                    "remove it from one of the routes",
+                );
             }
         }
     }
     if matches.contains(&RouteMatch::default()) && !pool.backends.is_empty() {
-        let what = "receive no traffic, because a route without `match` matches every request";
-        let remedy = "add `match:` to that route, or remove these backends";
-        diagnostics.warn(&context.field("backends"), what, remedy);
+        let message = "receive no traffic, because a route without `match` matches every request";
+        let hint = "add `match:` to that route, or remove these backends";
+        diagnostics.warn(&context.field("backends"), message, hint);
     }
     let of_routes = routes.iter().map(|route| &route.options);
     let all = iter::once(&of_rule.options).chain(of_routes);
@@ -131,7 +140,7 @@ pub(super) fn full_name(rule: &RuleName, route: &str) -> RuleName {
 /// Whether nothing was refused in the match of the route `at`: what is left of it may be alike that
 /// of another.
 fn is_whole(at: &str, diagnostics: &Diagnostics<'_>) -> bool {
-    !diagnostics.positions.is_refused(&format!("{at}.match"))
+    !diagnostics.positions.is_rejected(&format!("{at}.match"))
 }
 
 /// What holds where a route says nothing.
@@ -144,7 +153,7 @@ struct Base<'a> {
 
 /// What `http` says, and `base` where it says nothing.
 fn options(http: &file::Http, base: &HttpOptions) -> HttpOptions {
-    let time = |own: &Option<file::Text<_>>, base| own.as_ref().map_or(base, |own| own.0);
+    let time = |own: &Option<file::Scalar<_>>, base| own.as_ref().map_or(base, |own| own.0);
     HttpOptions {
         normalize_path: http.path.map_or(base.normalize_path, |path| path == PathForm::Normalize),
         reuse_backends: http

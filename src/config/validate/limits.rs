@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::context::RuleContext;
 use super::{Diagnostics, authorization};
 use crate::base::LimitId;
-use crate::config::file::{self, Items, LimitKind, Protocol, Scope, Text, values};
+use crate::config::file::{self, Items, LimitKind, Protocol, Scalar, Scope, values};
 use crate::config::scalars::Size;
 use crate::traffic::request_limits::RequestLimitPlan;
 use crate::traffic::{
@@ -61,18 +61,18 @@ fn rate(
 ) -> Option<LimitPlan> {
     let clustered = context.clustered;
     if limit.scope == Some(Scope::Cluster) && !clustered {
-        let what = "no cluster is configured, so the limit applies to this node only";
-        diagnostics.warn(&format!("{at}.scope"), what, "add a `cluster:` section");
+        let message = "no cluster is configured, so the limit applies to this node only";
+        diagnostics.warn(&format!("{at}.scope"), message, "add a `cluster:` section");
     }
     if limit.action != file::Action::Delay {
         for (key, written) in
             [("delay_queue", limit.delay_queue.is_some()), ("delay_max", limit.delay_max.is_some())]
         {
             if written {
-                let what = "is used only with `action: delay`";
+                let message = "is used only with `action: delay`";
                 diagnostics.warn(
                     &format!("{at}.{key}"),
-                    what,
+                    message,
                     "write `action: delay`, or remove it",
                 );
             }
@@ -147,15 +147,15 @@ fn algorithm(
     let of_connections = format!("{at}.connections_per_second");
     if protocol == Protocol::Http && diagnostics.positions.has(&of_connections) {
         // A refused value has its own fault.
-        if !diagnostics.positions.is_refused(&of_connections) {
-            let what = "an HTTP rule limits requests, not connections";
-            diagnostics.fault(&of_connections, what, "write `requests_per_second:` instead");
+        if !diagnostics.positions.is_rejected(&of_connections) {
+            let message = "an HTTP rule limits requests, not connections";
+            diagnostics.error(&of_connections, message, "write `requests_per_second:` instead");
         }
         return None;
     }
     if limit.connections_per_second.is_some() {
-        let what = "cannot be combined with `requests_per_second`";
-        diagnostics.fault(&of_connections, what, "keep one of them");
+        let message = "cannot be combined with `requests_per_second`";
+        diagnostics.error(&of_connections, message, "keep one of them");
         return None;
     }
     let key = rate_key(protocol, at, diagnostics);
@@ -163,54 +163,54 @@ fn algorithm(
     // The other half was written, and has its fault.
     if ["limit", "window"]
         .iter()
-        .any(|key| diagnostics.positions.is_refused(&format!("{at}.{key}")))
+        .any(|key| diagnostics.positions.is_rejected(&format!("{at}.{key}")))
     {
         return None;
     }
     let window = match (limit.limit.and_then(NonZeroU32::new), &limit.window) {
-        (Some(most), Some(window)) => Some((most, window.0)),
+        (Some(max), Some(window)) => Some((max, window.0)),
         (Some(_), None) | (None, Some(_)) if limit.requests_per_second.is_some() && !fixed => {
             let extra = if limit.limit.is_some() { "limit" } else { "window" };
-            let what = format!("cannot be combined with `{key}`");
-            let remedy = format!("remove it, or write `limit` and `window` instead of `{key}`");
-            diagnostics.fault(&format!("{at}.{extra}"), what, remedy);
+            let message = format!("cannot be combined with `{key}`");
+            let hint = format!("remove it, or write `limit` and `window` instead of `{key}`");
+            diagnostics.error(&format!("{at}.{extra}"), message, hint);
             return None;
         }
         (Some(_), None) => {
-            diagnostics.fault(&format!("{at}.limit"), "requires `window`", "add `window: 1s`");
+            diagnostics.error(&format!("{at}.limit"), "requires `window`", "add `window: 1s`");
             return None;
         }
         (None, Some(_)) => {
-            diagnostics.fault(&format!("{at}.window"), "requires `limit`", "add `limit:`");
+            diagnostics.error(&format!("{at}.window"), "requires `limit`", "add `limit:`");
             return None;
         }
         (None, None) => None,
     };
     match (limit.requests_per_second, window) {
         (Some(_), Some(_)) => {
-            let what = "cannot be combined with `limit` and `window`";
-            diagnostics.fault(&format!("{at}.{key}"), what, "keep one of them");
+            let message = "cannot be combined with `limit` and `window`";
+            diagnostics.error(&format!("{at}.{key}"), message, "keep one of them");
             None
         }
         (Some(_), None) if fixed => {
-            let what = "a fixed window requires `limit` and `window`";
-            let remedy = "write `limit:` and `window: 1s` instead";
-            diagnostics.fault(&format!("{at}.{key}"), what, remedy);
+            let message = "a fixed window requires `limit` and `window`";
+            let hint = "write `limit:` and `window: 1s` instead";
+            diagnostics.error(&format!("{at}.{key}"), message, hint);
             None
         }
         (None, Some(_)) if fixed && limit.burst.is_some() => {
-            let what = "a fixed window has no burst";
-            diagnostics.fault(
+            let message = "a fixed window has no burst";
+            diagnostics.error(
                 &format!("{at}.burst"),
-                what,
+                message,
                 "remove it, or write `type: token_bucket`",
             );
             None
         }
         (None, Some((limit, window))) if fixed => Some(Algorithm::FixedWindow { limit, window }),
-        (None, Some((most, window))) => {
-            let rate = f64::from(most.get()) / window.as_secs_f64();
-            let burst = f64::from(limit.burst.unwrap_or(most.get()));
+        (None, Some((max, window))) => {
+            let rate = f64::from(max.get()) / window.as_secs_f64();
+            let burst = f64::from(limit.burst.unwrap_or(max.get()));
             Some(Algorithm::TokenBucket(Quota { rate, burst }))
         }
         (Some(rate), None) => {
@@ -218,11 +218,11 @@ fn algorithm(
             Some(Algorithm::TokenBucket(Quota { rate, burst }))
         }
         (None, None) => {
-            let remedy = match fixed {
+            let hint = match fixed {
                 true => "add `limit:` and `window:`".to_owned(),
                 false => format!("add `{key}:`, or `limit:` and `window:`, or `type: none`"),
             };
-            diagnostics.fault_unless_written(at, &[key, "limit"], "has no rate", &remedy);
+            diagnostics.error_unless_set(at, &[key, "limit"], "has no rate", &hint);
             None
         }
     }
@@ -240,8 +240,12 @@ pub(super) fn cluster_limit_id(
         return None;
     }
     if !context.clustered {
-        let what = "no cluster is configured, so the limit applies to this node only";
-        diagnostics.warn(&context.field(&format!("{key}.scope")), what, "add a `cluster:` section");
+        let message = "no cluster is configured, so the limit applies to this node only";
+        diagnostics.warn(
+            &context.field(&format!("{key}.scope")),
+            message,
+            "add a `cluster:` section",
+        );
         return None;
     }
     Some(LimitId::of_rule(context.name))
@@ -269,9 +273,9 @@ pub(super) fn queue(
         return CapQueuePlan::default();
     };
     let total = context.field("connection_limit.total");
-    if caps.total.is_none() && !diagnostics.positions.is_refused(&total) {
-        let what = "the queue is never used, because only requests over `total` are queued";
-        diagnostics.fault(&context.field("connection_limit.queue"), what, "add `total:`");
+    if caps.total.is_none() && !diagnostics.positions.is_rejected(&total) {
+        let message = "the queue is never used, because only requests over `total` are queued";
+        diagnostics.error(&context.field("connection_limit.queue"), message, "add `total:`");
     }
     CapQueuePlan { size: *size, timeout: timeout.0 }
 }
@@ -281,7 +285,8 @@ pub(super) fn bandwidth(
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
 ) -> BandwidthPlan {
-    let rate = |rate: &Option<Text<Size>>| rate.as_ref().and_then(|rate| NonZeroU64::new(rate.0.0));
+    let rate =
+        |rate: &Option<Scalar<Size>>| rate.as_ref().and_then(|rate| NonZeroU64::new(rate.0.0));
     let rates = |rates: &file::Rates| Rates {
         upload: rate(&rates.upload_per_sec),
         download: rate(&rates.download_per_sec),

@@ -17,8 +17,8 @@ pub(super) fn check(
 ) {
     for (i, (other, same)) in ours.iter().enumerate() {
         if let Some((one, address)) = ours[..i].iter().find(|(_, own)| overlap(*own, *same)) {
-            let what = format!("{same} conflicts with `{one}` ({address})");
-            diagnostics.fault(other, what, "give one of them another port");
+            let message = format!("{same} conflicts with `{one}` ({address})");
+            diagnostics.error(other, message, "give one of them another port");
         }
     }
     let mut owners = Owners::default();
@@ -28,9 +28,9 @@ pub(super) fn check(
             check_overlap(*listen, rule, &at, &owners, diagnostics);
             if listen.port() != 0 {
                 for (key, own) in ours.iter().filter(|(_, own)| overlap(*own, *listen)) {
-                    let what =
+                    let message =
                         format!("{listen} of rule `{}` conflicts with `{key}` ({own})", rule.name);
-                    diagnostics.fault(&at, what, "give one of them another port");
+                    diagnostics.error(&at, message, "give one of them another port");
                 }
                 check_loop(*listen, rule, *i, diagnostics);
             }
@@ -88,7 +88,7 @@ fn check_overlap(
 ) {
     for (other, other_at, owner) in owners.rivals(listen) {
         if *other == listen {
-            let what = if std::ptr::eq(*owner, rule) {
+            let message = if std::ptr::eq(*owner, rule) {
                 format!("{listen} appears twice in rule `{}`", rule.name)
             } else {
                 format!(
@@ -96,17 +96,17 @@ fn check_overlap(
                     rule.name, owner.name
                 )
             };
-            diagnostics.fault(at, what, "give one of them another address or port");
+            diagnostics.error(at, message, "give one of them another address or port");
             return;
         }
         // One rule may listen on both families: `0.0.0.0` and `[::]`.
         let families = std::ptr::eq(*owner, rule) && other.is_ipv4() != listen.is_ipv4();
         if ListenAddr(*other).overlaps(ListenAddr(listen)) && !families {
-            let what = format!(
+            let message = format!(
                 "{listen} of rule `{}` overlaps {other} of rule `{}` ({other_at})",
                 rule.name, owner.name
             );
-            diagnostics.fault(at, what, "give one of them another port");
+            diagnostics.error(at, message, "give one of them another port");
             return;
         }
     }
@@ -123,7 +123,7 @@ fn check_loop(listen: SocketAddr, rule: &RulePlan, i: usize, diagnostics: &mut D
     for (b, backend) in rule.pool.backends.iter().enumerate() {
         let Some(address) = backend.address.literal() else { continue };
         if is_loop(listen, address) {
-            let what =
+            let message =
                 format!("{address} is the rule's own listener {listen}, which would cause a loop");
             let at = match backend.routed {
                 true => {
@@ -131,7 +131,7 @@ fn check_loop(listen: SocketAddr, rule: &RulePlan, i: usize, diagnostics: &mut D
                 }
                 false => format!("rules[{i}].backends[{b}].address"),
             };
-            diagnostics.fault(&at, what, "write the address of the backend server");
+            diagnostics.error(&at, message, "write the address of the backend server");
         }
     }
 }

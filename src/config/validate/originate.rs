@@ -15,8 +15,8 @@ pub(super) fn plan(
     diagnostics: &mut Diagnostics<'_>,
 ) -> Option<Arc<OriginatePlan>> {
     let trust = trust(tls, at, diagnostics);
-    let key = diagnostics.key_of(at, tls.cert.as_deref(), tls.key.as_deref());
-    let whole = diagnostics.both_or_none(at, tls.cert.is_some(), key.is_some());
+    let key = diagnostics.key_file(at, tls.cert.as_deref(), tls.key.as_deref());
+    let whole = diagnostics.check_key_pair(at, tls.cert.is_some(), key.is_some());
     let certificate = match (&tls.cert, key) {
         (Some(cert), Some(key)) => Some(diagnostics.client_certificate(at, cert, key)?),
         _ => None,
@@ -36,9 +36,9 @@ pub(super) fn check_setup(
 ) {
     match Originator::new(plan, backend).fault() {
         None | Some(SetupError::NoSystemRoots) => {}
-        Some(fault) => {
-            let what = format!("TLS to {backend} cannot be set up: {fault}");
-            diagnostics.fault(at, what, "write a `server_name` that matches its certificate");
+        Some(error) => {
+            let message = format!("TLS to {backend} cannot be set up: {error}");
+            diagnostics.error(at, message, "write a `server_name` that matches its certificate");
         }
     }
 }
@@ -55,27 +55,27 @@ fn trust(tls: &file::BackendTls, at: &str, diagnostics: &mut Diagnostics<'_>) ->
     if let [first, others @ ..] = &*written
         && let Some(other) = others.last()
     {
-        let what = format!("cannot be combined with `{first}`");
-        let remedy = "keep one of `ca`, `pinned_cert` and `insecure_skip_verify`";
-        diagnostics.fault(&format!("{at}.{other}"), what, remedy);
+        let message = format!("cannot be combined with `{first}`");
+        let hint = "keep one of `ca`, `pinned_cert` and `insecure_skip_verify`";
+        diagnostics.error(&format!("{at}.{other}"), message, hint);
         return None;
     }
     if let Some(file) = &tls.ca {
-        return diagnostics.authorities(&format!("{at}.ca"), file).map(Trust::Roots);
+        return diagnostics.ca_certificates(&format!("{at}.ca"), file).map(Trust::Roots);
     }
     if let Some(file) = &tls.pinned_cert {
         return diagnostics.roots(&format!("{at}.pinned_cert"), file).map(Trust::Pinned);
     }
     if tls.insecure_skip_verify {
-        let what = "the backend's certificate is not verified, so an attacker on the network \
+        let message = "the backend's certificate is not verified, so an attacker on the network \
                     can read and modify the traffic";
-        let remedy = "set the CA in `ca:`, or the certificate itself in `pinned_cert:`";
-        diagnostics.warn(&format!("{at}.insecure_skip_verify"), what, remedy);
+        let hint = "set the CA in `ca:`, or the certificate itself in `pinned_cert:`";
+        diagnostics.warn(&format!("{at}.insecure_skip_verify"), message, hint);
         return Some(Trust::Anybody);
     }
     if diagnostics.system_roots() == 0 {
-        let what = "this host has no system CA certificates, so no backend can be verified";
-        diagnostics.warn(at, what, "set `ca:`, or install ca-certificates");
+        let message = "this host has no system CA certificates, so no backend can be verified";
+        diagnostics.warn(at, message, "set `ca:`, or install ca-certificates");
     }
     Some(Trust::System)
 }

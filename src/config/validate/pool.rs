@@ -32,7 +32,7 @@ pub(super) fn plan(
     if let Some(written) = &rule.backends {
         let list = context.field("backends");
         if written.is_empty() && routes.is_empty() && rule.routes.is_empty() {
-            diagnostics.fault(&list, "the list is empty", "add at least one item");
+            diagnostics.error(&list, "the list is empty", "add at least one item");
         }
         backends = backends::plans(written, tls, &list, diagnostics);
     }
@@ -140,11 +140,11 @@ impl Settings<'_> {
         if let Some(file::BackendConnectionLimit { limit, scope, adaptive }) = self.connection_limit
         {
             if *adaptive && *scope == Some(file::Scope::Cluster) {
-                let what =
+                let message =
                     "an adaptive limit is computed per node, so it cannot have `scope: cluster`";
-                let remedy = "remove it, or write `scope: node`";
+                let hint = "remove it, or write `scope: node`";
                 let field = context.field("backend_connection_limit.adaptive");
-                diagnostics.fault(&field, what, remedy);
+                diagnostics.error(&field, message, hint);
             }
             pool.adaptive = *adaptive;
             pool.connection_limit = limit.and_then(NonZeroU32::new);
@@ -189,9 +189,9 @@ pub(super) fn check_queue(
         || pool.backends.iter().any(|backend| backend.max_connections.is_some());
     // Without backends the queue is for those of routes.
     if pool.queue.size > 0 && !capped && !pool.backends.is_empty() {
-        let what = "the queue is never used, because no backend has a connection limit";
-        let remedy = "add `backend_connection_limit` or `max_connections`";
-        diagnostics.warn(&context.field("backend_queue"), what, remedy);
+        let message = "the queue is never used, because no backend has a connection limit";
+        let hint = "add `backend_connection_limit` or `max_connections`";
+        diagnostics.warn(&context.field("backend_queue"), message, hint);
     }
 }
 
@@ -205,10 +205,10 @@ pub(super) fn check_calls(
         && pool.protocol == BackendProtocol::Http1
         && !pool.backends.is_empty()
     {
-        let what = "this check can pass while gRPC calls fail, because requests are forwarded \
+        let message = "this check can pass while gRPC calls fail, because requests are forwarded \
                     over HTTP/1.1";
-        let remedy = "write `http: { backend_protocol: h2 }`";
-        diagnostics.warn(&context.field("health_check.type"), what, remedy);
+        let hint = "write `http: { backend_protocol: h2 }`";
+        diagnostics.warn(&context.field("health_check.type"), message, hint);
     }
 }
 
@@ -221,10 +221,11 @@ pub(super) fn check_breaker(
     let Some(breaker) = pool.breaker else { return };
     let at = |key: &str| context.field(&format!("circuit_breaker.{key}"));
     if !breaker.opens() && breaker.max_requests.is_none() {
-        let what = "has no effect, because neither `failures` nor `error_rate` can open a circuit";
+        let message =
+            "has no effect, because neither `failures` nor `error_rate` can open a circuit";
         diagnostics.warn(
             &context.field("circuit_breaker"),
-            what,
+            message,
             "write `failures` or `error_rate`",
         );
         return;
@@ -235,22 +236,22 @@ pub(super) fn check_breaker(
         ("open_for", breaker.opens()),
     ] {
         if !counts && diagnostics.positions.has(&at(key)) {
-            let what = "has no effect without the setting that it refines";
-            let remedy = if key == "min_requests" { "add `error_rate`" } else { "add `failures`" };
-            diagnostics.warn(&at(key), what, remedy);
+            let message = "has no effect without the setting that it refines";
+            let hint = if key == "min_requests" { "add `error_rate`" } else { "add `failures`" };
+            diagnostics.warn(&at(key), message, hint);
         }
     }
     // A name may have any number of addresses.
     let known = pool.backends.iter().all(|backend| backend.address.literal().is_some());
     let taking = pool.backends.iter().filter(|backend| backend.weight > 0).count();
     if breaker.opens() && known && taking > 0 && most_out(&pool.outlier, taking) == 0 {
-        let what = format!(
+        let message = format!(
             "can never open, because at most {:.0}% of the backends can be ejected, which is 0 \
              of {taking}",
             pool.outlier.max_ejected.fraction() * 100.0
         );
-        let remedy = "raise `outlier: { max_ejected: … }`; at 100%, every backend can be ejected and \
+        let hint = "raise `outlier: { max_ejected: … }`; at 100%, every backend can be ejected and \
              clients get 503";
-        diagnostics.warn(&context.field("circuit_breaker"), what, remedy);
+        diagnostics.warn(&context.field("circuit_breaker"), message, hint);
     }
 }

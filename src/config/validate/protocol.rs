@@ -2,19 +2,19 @@
 
 use super::Diagnostics;
 use super::context::RuleContext;
-use crate::config::fault::quote;
+use crate::config::error::quote;
 use crate::config::file::{self, Balance, LimitKey, Mode, Protocol};
 
 /// Faults for what the rule's protocol cannot do.
 pub(super) fn check(context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>) {
     // Which one was meant is not known.
-    if diagnostics.positions.is_refused(&context.field("protocol")) {
+    if diagnostics.positions.is_rejected(&context.field("protocol")) {
         return;
     }
     if context.rule.connection_limit.queue.is_some() {
-        let what = "a rule's limit counts connections, which cannot be queued";
-        let remedy = "move it to a route, where the limit counts requests, or use `backend_queue`";
-        diagnostics.fault(&context.field("connection_limit.queue"), what, remedy);
+        let message = "a rule's limit counts connections, which cannot be queued";
+        let hint = "move it to a route, where the limit counts requests, or use `backend_queue`";
+        diagnostics.error(&context.field("connection_limit.queue"), message, hint);
     }
     match context.rule.protocol {
         Protocol::Tcp => check_tcp(context.rule, context, diagnostics),
@@ -55,42 +55,42 @@ fn check_tcp(rule: &file::Rule, context: RuleContext<'_>, diagnostics: &mut Diag
         written.push("rate_limit");
     }
     for key in written {
-        let what = "is not supported on a TCP rule";
-        diagnostics.fault(&context.field(key), what, "write `protocol: http`, or remove it");
+        let message = "is not supported on a TCP rule";
+        diagnostics.error(&context.field(key), message, "write `protocol: http`, or remove it");
     }
 }
 
 /// Faults for what goes by the latency of answers, where nothing is known of answers.
 fn check_latency(rule: &file::Rule, context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>) {
-    let what = "requires response latency, which a TCP rule does not measure";
+    let message = "requires response latency, which a TCP rule does not measure";
     if rule.balance == Balance::PeakEwma {
-        let remedy = "write `least_connections`, or `protocol: http`";
-        diagnostics.fault(&context.field("balance"), what, remedy);
+        let hint = "write `least_connections`, or `protocol: http`";
+        diagnostics.error(&context.field("balance"), message, hint);
     }
     if rule.backend_connection_limit.as_ref().is_some_and(|limit| limit.adaptive) {
-        let remedy = "remove it for a fixed limit, or write `protocol: http`";
-        diagnostics.fault(&context.field("backend_connection_limit.adaptive"), what, remedy);
+        let hint = "remove it for a fixed limit, or write `protocol: http`";
+        diagnostics.error(&context.field("backend_connection_limit.adaptive"), message, hint);
     }
 }
 
 fn check_http(rule: &file::Rule, context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>) {
     let Some(tls) = &rule.tls else { return };
     if tls.mode == Mode::Passthrough {
-        let what = "an HTTP rule must decrypt requests, so it cannot use TLS passthrough";
-        let remedy = "write `mode: terminate` with a certificate, or `protocol: tcp`";
-        diagnostics.fault(&context.field("tls.mode"), what, remedy);
+        let message = "an HTTP rule must decrypt requests, so it cannot use TLS passthrough";
+        let hint = "write `mode: terminate` with a certificate, or `protocol: tcp`";
+        diagnostics.error(&context.field("tls.mode"), message, hint);
     }
     if !tls.routes.is_empty() {
-        let what = "an HTTP rule routes each request, not each connection";
-        let remedy = "write `routes:` in the rule, with `match: { host: … }`";
-        diagnostics.fault(&context.field("tls.routes"), what, remedy);
+        let message = "an HTTP rule routes each request, not each connection";
+        let hint = "write `routes:` in the rule, with `match: { host: … }`";
+        diagnostics.error(&context.field("tls.routes"), message, hint);
     }
     for (i, name) in tls.alpn.iter().enumerate() {
         let Some(other) = name.as_deref().filter(|name| !["h2", "http/1.1"].contains(name)) else {
             continue;
         };
-        let what = format!("{} is not supported on an HTTP rule", quote(other));
+        let message = format!("{} is not supported on an HTTP rule", quote(other));
         let field = context.field(&format!("tls.alpn[{i}]"));
-        diagnostics.fault(&field, what, "write `alpn: [h2, http/1.1]`, or remove it");
+        diagnostics.error(&field, message, "write `alpn: [h2, http/1.1]`, or remove it");
     }
 }

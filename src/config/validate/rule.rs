@@ -10,7 +10,7 @@ use ipnet::IpNet;
 use super::context::RuleContext;
 use super::{Diagnostics, authorization, backends, http, limits, pool, protocol, tls};
 use crate::base::RuleName;
-use crate::config::fault::quote;
+use crate::config::error::quote;
 use crate::config::file::{self, Items, Protocol, values};
 use crate::net::TcpOptions;
 use crate::net::tls::TlsRoute;
@@ -38,8 +38,8 @@ pub(super) fn plans(
             // Both have the name of their address: `listeners` reports that.
             Some(first) if rule.name.is_none() && unnamed(*first) => {}
             Some(first) => {
-                let what = format!("{} is already the name of rules[{first}]", quote(&name.0));
-                diagnostics.fault(&format!("{at}.name"), what, "give each rule a unique name");
+                let message = format!("{} is already the name of rules[{first}]", quote(&name.0));
+                diagnostics.error(&format!("{at}.name"), message, "give each rule a unique name");
             }
             None => {
                 named.insert(name.clone(), i);
@@ -50,9 +50,9 @@ pub(super) fn plans(
             && (rule.rate_limit.iter().any(Option::is_some) || is_cluster_wide(rule))
             && rule.listen.iter().flatten().any(|listen| !listen.0.ip().is_unspecified())
         {
-            let what = "the rule has a cluster-wide limit but no name; nodes match limits by \
+            let message = "the rule has a cluster-wide limit but no name; nodes match limits by \
                         rule name, which defaults to the listen address";
-            diagnostics.warn(&at, what, "give the rule the same `name:` on every node");
+            diagnostics.warn(&at, message, "give the rule the same `name:` on every node");
         }
         let context = RuleContext { rule, rule_at: &at, name: &name, at: &at, clustered };
         plans.push((i, plan(context, tcp, trusted, diagnostics)));
@@ -146,9 +146,10 @@ fn warn_of_auto(
         .chain(routes)
         .map(|of| context.field(&format!("{of}http.backend_protocol")));
     if let Some(field) = fields.find(|field| diagnostics.positions.has(field)) {
-        let what = "`auto` negotiates over TLS, but no backend uses TLS, so all receive HTTP/1.1";
-        let remedy = "write `h2` or `h1`, or add `backend_tls:`";
-        diagnostics.warn(&field, what, remedy);
+        let message =
+            "`auto` negotiates over TLS, but no backend uses TLS, so all receive HTTP/1.1";
+        let hint = "write `h2` or `h1`, or add `backend_tls:`";
+        diagnostics.warn(&field, message, hint);
     }
 }
 
@@ -174,13 +175,13 @@ fn check_route_names(plans: &[(usize, RulePlan)], diagnostics: &mut Diagnostics<
             let other_groups = route.action.groups().iter().skip(1).map(|group| &group.pool.rule);
             for name in iter::once(&name).chain(other_groups) {
                 let Some(other) = rules.get(name) else { continue };
-                let what = format!(
+                let message = format!(
                     "{} is also the route {} of rule {}",
                     quote(&name.0),
                     quote(&route.name),
                     quote(&rule.name.0)
                 );
-                diagnostics.fault(&format!("rules[{other}].name"), what, "give it another name");
+                diagnostics.error(&format!("rules[{other}].name"), message, "give it another name");
             }
         }
     }
@@ -198,9 +199,9 @@ fn proxy_from(
     }
     // Refused items already have their fault.
     if trusted.is_empty() && !diagnostics.positions.has("trusted_proxies[0]") {
-        let what = "no proxy is trusted, so every connection would be rejected";
-        let remedy = "list the proxies' addresses in `trusted_proxies:`";
-        diagnostics.fault(&format!("{at}.proxy_protocol.accept"), what, remedy);
+        let message = "no proxy is trusted, so every connection would be rejected";
+        let hint = "list the proxies' addresses in `trusted_proxies:`";
+        diagnostics.error(&format!("{at}.proxy_protocol.accept"), message, hint);
     }
     Some(trusted.to_vec())
 }

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use super::Diagnostics;
-use crate::config::fault::quote;
+use crate::config::error::quote;
 use crate::config::file::{self, ClientAuth, MinVersion, Mode, Protocol, values};
 use crate::net::tls::{
     Certificate, ClientsPlan, ServedPlan, TerminatePlan, Terminator, TicketKeys, TlsMode, TlsPlan,
@@ -45,10 +45,10 @@ fn check_passthrough(tls: &file::Tls, at: &str, diagnostics: &mut Diagnostics<'_
         ("alpn", !tls.alpn.is_empty()),
     ] {
         if written {
-            let what = "is not used with `mode: passthrough`, where the backend terminates TLS";
-            diagnostics.fault(
+            let message = "is not used with `mode: passthrough`, where the backend terminates TLS";
+            diagnostics.error(
                 &format!("{at}.{key}"),
-                what,
+                message,
                 "remove it, or write `mode: terminate`",
             );
         }
@@ -72,8 +72,8 @@ fn terminate(
             alpn.push(b"http/1.0".to_vec());
         }
     } else if alpn.iter().any(|name| name == b"h2") {
-        let what = "`h2` is advertised to clients, so the TCP backends must support HTTP/2";
-        diagnostics.warn(&format!("{at}.alpn"), what, "remove `h2` if they do not");
+        let message = "`h2` is advertised to clients, so the TCP backends must support HTTP/2";
+        diagnostics.warn(&format!("{at}.alpn"), message, "remove `h2` if they do not");
     }
     let plan = TerminatePlan {
         certificates: certificates(tls, at, diagnostics),
@@ -88,23 +88,23 @@ fn terminate(
     // not.
     let tickets = Arc::new(TicketKeys::default()).ticketer(b"tried");
     if let Err(error) = Terminator::new(&plan, tickets) {
-        diagnostics.fault(at, error.to_string(), "fix the certificate files");
+        diagnostics.error(at, error.to_string(), "fix the certificate files");
     }
     plan
 }
 
 fn certificates(tls: &file::Tls, at: &str, diagnostics: &mut Diagnostics<'_>) -> Vec<ServedPlan> {
     let mut served = Vec::with_capacity(1 + tls.certificates.len());
-    let key = diagnostics.key_of(at, tls.cert.as_deref(), tls.key.as_deref());
-    if diagnostics.both_or_none(at, tls.cert.is_some(), key.is_some())
+    let key = diagnostics.key_file(at, tls.cert.as_deref(), tls.key.as_deref());
+    if diagnostics.check_key_pair(at, tls.cert.is_some(), key.is_some())
         && let (Some(cert), Some(key)) = (&tls.cert, key)
     {
         let certificate = diagnostics.server_certificate(at, cert, key, tls.ocsp.as_deref());
         served.extend(certificate.map(|certificate| ServedPlan { server_name: None, certificate }));
     }
     if tls.ocsp.is_some() && tls.cert.is_none() {
-        let what = "requires `cert`";
-        diagnostics.fault(&format!("{at}.ocsp"), what, "add `cert:` and `key:`, or remove it");
+        let message = "requires `cert`";
+        diagnostics.error(&format!("{at}.ocsp"), message, "add `cert:` and `key:`, or remove it");
     }
     let mut named: HashMap<(String, &'static str), usize> = HashMap::new();
     for (i, written) in tls.certificates.iter().enumerate() {
@@ -112,10 +112,10 @@ fn certificates(tls: &file::Tls, at: &str, diagnostics: &mut Diagnostics<'_>) ->
             continue;
         };
         let here = format!("{at}.certificates[{i}]");
-        let Some(key) = diagnostics.key_of(&here, Some(cert), key.as_deref()) else {
+        let Some(key) = diagnostics.key_file(&here, Some(cert), key.as_deref()) else {
             let field = format!("{here}.key");
             if !diagnostics.positions.has(&field) {
-                diagnostics.fault(&field, "is missing", "write `key:`");
+                diagnostics.error(&field, "is missing", "write `key:`");
             }
             continue;
         };
@@ -128,27 +128,27 @@ fn certificates(tls: &file::Tls, at: &str, diagnostics: &mut Diagnostics<'_>) ->
             Some(name) => {
                 let kind = certificate.key_kind();
                 if let Some(first) = named.insert((name.clone(), kind), i) {
-                    let what = format!(
+                    let message = format!(
                         "{} already has a certificate with an {kind} key in \
                          certificates[{first}]",
                         quote(name)
                     );
-                    diagnostics.fault(&format!("{here}.server_name"), what, "keep one of them");
+                    diagnostics.error(&format!("{here}.server_name"), message, "keep one of them");
                 }
                 check_server_name(&certificate, name, &here, diagnostics);
             }
             None if certificate.facts.identity.dns.is_empty() => {
-                let what = "the certificate contains no DNS name, so SNI never selects it";
-                diagnostics.warn(&format!("{here}.cert"), what, "add `server_name:`");
+                let message = "the certificate contains no DNS name, so SNI never selects it";
+                diagnostics.warn(&format!("{here}.cert"), message, "add `server_name:`");
             }
             None => {}
         }
         served.push(ServedPlan { server_name, certificate });
     }
     if tls.cert.is_none() && tls.key.is_none() && tls.certificates.is_empty() {
-        let remedy = "add `cert:` and `key:`, or `certificates:`; `tidegate certs` generates test \
+        let hint = "add `cert:` and `key:`, or `certificates:`; `tidegate certs` generates test \
              certificates";
-        diagnostics.fault(at, "has no certificate", remedy);
+        diagnostics.error(at, "has no certificate", hint);
     }
     served
 }
@@ -167,14 +167,14 @@ fn check_server_name(
             || wild.as_ref().is_some_and(|wild| own.eq_ignore_ascii_case(wild))
     };
     if !names.iter().any(holds) {
-        let what = if names.is_empty() {
+        let message = if names.is_empty() {
             format!("{} is not in the certificate, which contains no DNS name", quote(name))
         } else {
             format!("{} is not among the certificate's names: {}", quote(name), names.join(", "))
         };
         diagnostics.warn(
             &format!("{here}.server_name"),
-            what,
+            message,
             "use a certificate that includes this name, or clients will reject it",
         );
     }
@@ -189,21 +189,21 @@ fn clients(tls: &file::Tls, at: &str, diagnostics: &mut Diagnostics<'_>) -> Opti
             && tls.client_ca.is_none()
             && !diagnostics.positions.has(&format!("{at}.client_ca"))
         {
-            let what = "has no effect without `client_ca`";
-            diagnostics.fault(&format!("{at}.{key}"), what, "add `client_ca:`, or remove it");
+            let message = "has no effect without `client_ca`";
+            diagnostics.error(&format!("{at}.{key}"), message, "add `client_ca:`, or remove it");
         }
     }
-    let ca = diagnostics.authorities(&format!("{at}.client_ca"), tls.client_ca.as_deref()?);
+    let ca = diagnostics.ca_certificates(&format!("{at}.client_ca"), tls.client_ca.as_deref()?);
     let field = format!("{at}.client_crl");
     let crl = tls.client_crl.as_deref();
     let crl = crl.and_then(|file| diagnostics.crl(&field, file));
     let ca = ca?;
     for name in crl.iter().flat_map(|crl| ca.without_list(crl)) {
-        let what = format!(
+        let message = format!(
             "contains no CRL from {}, so all certificates of that CA are rejected",
             quote(name)
         );
-        diagnostics.warn(&field, what, "append that CA's CRL, which may be empty");
+        diagnostics.warn(&field, message, "append that CA's CRL, which may be empty");
     }
     Some(ClientsPlan { ca, required: tls.client_auth != Some(ClientAuth::Optional), crl })
 }
@@ -217,31 +217,32 @@ fn routes(tls: &file::Tls, at: &str, diagnostics: &mut Diagnostics<'_>) -> Vec<T
         let name = server_name.as_ref().map(|name| &*name.0);
         let protocols: Vec<_> = alpn.iter().flatten().map(String::as_str).collect();
         if name.is_none() && protocols.is_empty() {
-            let what = "has no match condition";
-            let remedy = "add `server_name:` or `alpn:`, or list its backends in `backends`";
-            diagnostics.fault_unless_written(&field, &["server_name", "alpn[0]"], what, remedy);
+            let message = "has no match condition";
+            let hint = "add `server_name:` or `alpn:`, or list its backends in `backends`";
+            diagnostics.error_unless_set(&field, &["server_name", "alpn[0]"], message, hint);
         }
         let every = [None].into_iter().filter(|_| protocols.is_empty());
         for protocol in protocols.iter().copied().map(Some).chain(every) {
             let Some(first) = first.insert((name, protocol), i) else { continue };
             if let Some(protocol) = protocol.filter(|_| first == i) {
-                let what = format!("{} appears twice", quote(protocol));
-                diagnostics.fault(&format!("{field}.alpn"), what, "remove one of them");
+                let message = format!("{} appears twice", quote(protocol));
+                diagnostics.error(&format!("{field}.alpn"), message, "remove one of them");
             } else {
                 let whom: Vec<_> = name.into_iter().chain(protocol).map(quote).collect();
-                let what = format!("{} is already matched by routes[{first}]", whom.join(" with "));
-                diagnostics.fault(&field, what, "merge the two routes");
+                let message =
+                    format!("{} is already matched by routes[{first}]", whom.join(" with "));
+                diagnostics.error(&field, message, "merge the two routes");
             }
         }
         for protocol in protocols.iter().filter(|_| tls.mode == Mode::Terminate) {
             if !tls.alpn.iter().flatten().any(|offered| offered == protocol) {
-                let what = format!(
+                let message = format!(
                     "{} is never negotiated, because it is not in `tls.alpn`",
                     quote(protocol)
                 );
                 diagnostics.warn(
                     &format!("{field}.alpn"),
-                    what,
+                    message,
                     "add it to `tls.alpn`, or remove it here",
                 );
             }

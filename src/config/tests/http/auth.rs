@@ -35,7 +35,7 @@ routes:
   - { name: open, match: { path: /c }, respond: 200, auth: { enabled: false } }
   - { name: other, match: { path: /d }, respond: 200, auth: { forward: \"http://127.0.0.1:9091/verify?a\", backend_headers: [Remote-User, Authorization] } }",
     );
-    let loaded = read_http(&text, dir.path()).unwrap_or_else(|faults| panic!("{faults}"));
+    let loaded = read_http(&text, dir.path()).unwrap_or_else(|errors| panic!("{errors}"));
     assert_eq!(loaded.warnings, []);
     let http = loaded.plan.rules[0].http.as_ref().unwrap();
     assert_eq!(realm(&http.options), Some("web"));
@@ -63,7 +63,7 @@ routes:
 #[test]
 fn nothing_that_is_wrong_with_it_leaves_a_door_open() {
     let dir = dir();
-    for (key, what, text) in [
+    for (key, message, text) in [
         ("auth", "not authenticated", "auth:"),
         ("auth", "not authenticated", "auth: {}"),
         ("auth", "not authenticated", "auth: { realm: staff }"),
@@ -98,19 +98,19 @@ fn nothing_that_is_wrong_with_it_leaves_a_door_open() {
         ),
     ] {
         let text = http_rule(&format!("backends: [\"b:1\"]\n{text}"));
-        let faults = read_http(&text, dir.path()).expect_err(&text);
-        let first = faults.iter().next().unwrap();
-        assert_eq!(first.field, format!("rules[0].{key}"), "{faults}");
-        assert!(first.what.contains(what), "{faults}");
-        assert!(!first.remedy.is_empty() && !faults.to_string().contains("secret"), "{faults}");
+        let errors = read_http(&text, dir.path()).expect_err(&text);
+        let first = errors.iter().next().unwrap();
+        assert_eq!(first.field, format!("rules[0].{key}"), "{errors}");
+        assert!(first.message.contains(message), "{errors}");
+        assert!(!first.hint.is_empty() && !errors.to_string().contains("secret"), "{errors}");
     }
     fs::write(dir.path().join("latin"), b"\xe4lice:x\n").unwrap();
     let latin = http_rule("backends: [\"b:1\"]\nauth: { basic: latin }");
-    let faults = read_http(&latin, dir.path()).unwrap_err();
-    assert_eq!(faults.iter().next().unwrap().remedy, "save it as UTF-8", "{faults}");
+    let errors = read_http(&latin, dir.path()).unwrap_err();
+    assert_eq!(errors.iter().next().unwrap().hint, "save it as UTF-8", "{errors}");
     let tcp = rule("auth: { basic: users }");
-    let faults = read_http(&tcp, dir.path()).unwrap_err();
-    assert_eq!(faults.iter().next().unwrap().field, "rules[0].auth", "{faults}");
+    let errors = read_http(&tcp, dir.path()).unwrap_err();
+    assert_eq!(errors.iter().next().unwrap().field, "rules[0].auth", "{errors}");
 }
 
 #[test]
@@ -121,7 +121,7 @@ fn users_are_read_again_and_weak_hashes_are_pointed_out() {
     );
     let loaded = read_http(&text, dir.path()).unwrap();
     assert_eq!(loaded.warnings.len(), 1);
-    assert!(loaded.warnings[0].what.contains("1 of the 2 passwords"), "{:?}", loaded.warnings);
+    assert!(loaded.warnings[0].message.contains("1 of the 2 passwords"), "{:?}", loaded.warnings);
     let plan = loaded.plan;
     assert_eq!(plan.material_files(), [dir.path().join("weak")]);
     assert_eq!(plan.reload_material(), (plan.clone(), Vec::new()), "nothing has changed");
@@ -144,5 +144,5 @@ fn users_are_read_again_and_weak_hashes_are_pointed_out() {
 fn a_file_without_users_is_valid_with_a_warning() {
     let text = http_rule("backends: [\"b:1\"]\nauth: { basic: nobody }");
     let warnings = read_http(&text, dir().path()).unwrap().warnings;
-    assert!(warnings[0].what.contains("every login is rejected"), "{warnings:?}");
+    assert!(warnings[0].message.contains("every login is rejected"), "{warnings:?}");
 }

@@ -1,6 +1,6 @@
 //! `compression`, of a rule and of its routes.
 
-use super::faults::faults;
+use super::errors::errors;
 use super::*;
 use crate::http::compression::{Coding, Types};
 
@@ -64,7 +64,7 @@ fn every_fault_says_what_to_write() {
         ("{ level: 9 }", "level: unknown key `level`"),
         ("{ min_size: 10M }", "min_size: `10M` may be a decimal or a binary size"),
     ] {
-        let reported = faults(&format!("backends: [\"b:1\"]\ncompression: {text}"));
+        let reported = errors(&format!("backends: [\"b:1\"]\ncompression: {text}"));
         let wanted = format!("compression.{expected}");
         assert!(reported.len() == 1 && reported[0].starts_with(&wanted), "{text}: {reported:?}");
     }

@@ -1,6 +1,6 @@
 //! What a rule says of the requests of all its routes.
 
-use super::faults::faults;
+use super::errors::errors;
 use super::*;
 use crate::config::schema::{Key, Kind, Presence};
 
@@ -102,13 +102,13 @@ fn every_fault_of_what_all_routes_have_is_told_once() {
             "request_headers.add: Remote-User is also set by the auth service through `auth.backend_headers`",
         ),
     ] {
-        let found = faults(&format!("{text}{routes}"));
+        let found = errors(&format!("{text}{routes}"));
         assert!(found.len() == 1 && found[0].starts_with(expected), "{text}: {found:#?}");
     }
     for text in ["response_headers: { remove: Server }", "strip_prefix: /a"] {
         let all = bad(&rule(text));
-        let fault = all.iter().next().unwrap();
-        assert!(all.len() == 1 && fault.remedy.contains("`protocol: http`"), "{all}");
+        let error = all.iter().next().unwrap();
+        assert!(all.len() == 1 && error.hint.contains("`protocol: http`"), "{all}");
     }
 }
 

@@ -2,7 +2,7 @@
 
 mod shadowing;
 
-use super::faults::faults;
+use super::errors::errors;
 use super::*;
 
 #[test]
@@ -67,13 +67,13 @@ fn every_fault_of_a_list_says_which_value_and_what_to_write() {
             "sticky.domain: `c.d` is outside this domain",
         ),
     ] {
-        let found = faults(&format!("routes: [{{ {text} }}]"));
+        let found = errors(&format!("routes: [{{ {text} }}]"));
         let expected = format!("routes[0].{expected}");
         assert!(found.len() == 1 && found[0].starts_with(&expected), "{text}: {found:#?}");
     }
     let list = |of: &dyn Fn(usize) -> String| (0..101).map(of).collect::<Vec<_>>().join(", ");
     let (hosts, paths) = (list(&|n| format!("h{n}")), list(&|n| format!("/p{n}")));
-    let many = faults(&format!(
+    let many = errors(&format!(
         "routes: [{{ match: {{ host: [{hosts}], path: [{paths}] }}, respond: 404 }}]"
     ));
     let expected =
@@ -93,18 +93,18 @@ fn a_value_that_another_route_takes_already_is_pointed_out() {
     let warnings = loaded(&routes("[e.f, C.d]")).warnings;
     let [warning] = &warnings[..] else { panic!("{warnings:?}") };
     assert_eq!(warning.field, "rules[0].routes[1].match");
-    assert!(warning.what.starts_with("routes[0] already matches `c.d/`"), "{warning:?}");
-    let all = faults(&routes("[C.d, a.b]"));
+    assert!(warning.message.starts_with("routes[0] already matches `c.d/`"), "{warning:?}");
+    let all = errors(&routes("[C.d, a.b]"));
     assert!(all.len() == 1 && all[0].contains("routes[0] matches the same requests"), "{all:?}");
 }
 
 #[test]
 fn connect_is_refused_by_name_where_it_would_never_be_served() {
-    let found = faults("backends: [\"b:1\"]\nhttp: { allow_methods: [TRACE, CONNECT] }");
+    let found = errors("backends: [\"b:1\"]\nhttp: { allow_methods: [TRACE, CONNECT] }");
     let expected =
         "http.allow_methods[1]: `CONNECT` is not supported, because it would open a tunnel";
     assert!(found.len() == 1 && found[0].starts_with(expected), "{found:?}");
-    let found = faults("backends: [\"b:1\"]\nhttp: { allow_methods: GET }");
+    let found = errors("backends: [\"b:1\"]\nhttp: { allow_methods: GET }");
     assert!(!found[0].contains("CONNECT"), "{found:?}");
     let warnings = loaded("routes: [{ match: { method: [GET, CONNECT] }, respond: 404 }]").warnings;
     assert_eq!(warnings[0].field, "rules[0].routes[0].match.method");

@@ -77,12 +77,12 @@ fn every_fault_names_the_place_and_the_file() {
         ("a.html", "error_pages: found `a.html`; write `{ name: value }`"),
     ] {
         let rule = http_rule(&format!("backends: [\"b:1\"]\nerror_pages: {pages}"));
-        let Err(faults) = read_http(&rule, dir.path()) else { panic!("accepted: {pages}") };
-        let text = faults.to_string().replace(&*dir.path().to_string_lossy(), "DIR");
+        let Err(errors) = read_http(&rule, dir.path()) else { panic!("accepted: {pages}") };
+        let text = errors.to_string().replace(&*dir.path().to_string_lossy(), "DIR");
         assert!(text.starts_with("lb.yaml:6:"), "{text}");
         assert!(text.contains(&format!(" rules[0].{expected}")), "{pages}: {text}");
-        assert_eq!(faults.len(), 1, "{text}");
-        let read = !pages.contains("none") || !faults.fingerprints().is_empty();
+        assert_eq!(errors.len(), 1, "{text}");
+        let read = !pages.contains("none") || !errors.fingerprints().is_empty();
         assert!(read, "nobody would see that the file is there by now");
     }
 }

@@ -93,7 +93,7 @@ fn what_a_browser_would_refuse_is_a_fault_and_what_has_no_use_a_warning() {
         let route = format!(
             "match: {{ host: \"a.example.com:8080\" }}, backends: [\"b:1\"], sticky: {{ {text} }}"
         );
-        let found = faults::faults(&format!("routes: [{{ {route} }}]"));
+        let found = errors::errors(&format!("routes: [{{ {route} }}]"));
         let expected = format!("routes[0].{expected}");
         assert!(found.len() == 1 && found[0].starts_with(&expected), "{text}: {found:#?}");
     }

@@ -1,6 +1,6 @@
 //! Log destinations of other proxies, which `access_log.output` would treat as file names.
 
-use crate::config::fault::{Problem, quote};
+use crate::config::error::{Problem, quote};
 
 /// Destinations of nginx, HAProxy, Caddy, Envoy and Docker, as the first word of the value.
 const DESTINATIONS: &[&str] = &[

@@ -32,15 +32,15 @@ pub(super) fn plan(
         let has = |key: &str| diagnostics.positions.has(&format!("{at}.{key}"));
         let idle: Vec<_> = keys.iter().filter(|key| has(method) && has(key)).collect();
         for key in idle {
-            let what = format!("cannot be combined with `{method}`");
-            diagnostics.fault(&format!("{at}.{key}"), what, "remove it");
+            let message = format!("cannot be combined with `{method}`");
+            diagnostics.error(&format!("{at}.{key}"), message, "remove it");
         }
     }
     let by = match (&written.basic, &written.forward) {
         (Some(_), Some(_)) => {
-            let what = "cannot be combined with `basic`";
-            let remedy = "keep one of `basic` and `forward`, or write two routes";
-            diagnostics.fault(&format!("{at}.forward"), what, remedy);
+            let message = "cannot be combined with `basic`";
+            let hint = "keep one of `basic` and `forward`, or write two routes";
+            diagnostics.error(&format!("{at}.forward"), message, hint);
             return None;
         }
         (Some(file), None) => {
@@ -70,9 +70,9 @@ fn forward(
         let listen = file::values(&context.rule.listen);
         if let Some(listen) = listen.into_iter().find(|listen| listeners::is_loop(*listen, address))
         {
-            let what =
+            let message =
                 format!("{address} is the rule's own listener {listen}, which would cause a loop");
-            diagnostics.fault(&field, what, "write the address of the auth service");
+            diagnostics.error(&field, message, "write the address of the auth service");
         }
     }
     let tls = match (&written.tls, url.tls) {
@@ -81,10 +81,10 @@ fn forward(
         }
         (None, true) => Some(originate::plan(&BackendTls::default(), &field, diagnostics)?),
         (Some(tls), _) if tls.enabled || url.tls => {
-            let what = "conflicts with the scheme of the `forward` URL";
-            diagnostics.fault(
+            let message = "conflicts with the scheme of the `forward` URL";
+            diagnostics.error(
                 &format!("{at}.tls"),
-                what,
+                message,
                 "use `https://` with TLS enabled, or `http://` without `tls`",
             );
             return None;
@@ -99,10 +99,10 @@ fn forward(
             let Some(name) = name else { continue };
             let role = Role::of(name);
             if role.is_connection_specific() || matches!(role, Role::Host | Role::RequestId) {
-                let what = format!(
+                let message = format!(
                     "{name} is generated for each connection or request, so it cannot be copied"
                 );
-                diagnostics.fault(&format!("{at}.{key}[{i}]"), what, "remove it");
+                diagnostics.error(&format!("{at}.{key}[{i}]"), message, "remove it");
             }
         }
         names.iter().flatten().cloned().collect()
@@ -164,10 +164,10 @@ pub(super) fn check_headers<'a>(
     let names: Vec<_> = auth.into_iter().flat_map(|auth| auth.backend_headers()).collect();
     for (key, edits) in [("set", &headers.set), ("add", &headers.add)] {
         for name in edits.keys().filter(|name| names.iter().any(|known| same(known, name))) {
-            let what =
+            let message =
                 format!("{name} is also set by the auth service through `auth.backend_headers`");
             let field = context.field(&format!("request_headers.{key}"));
-            diagnostics.fault(&field, what, "keep one of them");
+            diagnostics.error(&field, message, "keep one of them");
         }
     }
 }
@@ -183,25 +183,25 @@ impl Diagnostics<'_> {
             Ok(read) => {
                 if read.users.count() == 0 && self.warned.insert(read.path.clone()) {
                     let path = read.path.display();
-                    let what = format!("{path} has no active user, so every login is rejected");
-                    self.warn(field, what, "add a user with `htpasswd -B FILE NAME`");
+                    let message = format!("{path} has no active user, so every login is rejected");
+                    self.warn(field, message, "add a user with `htpasswd -B FILE NAME`");
                 }
                 if let Some((line, count)) = read.users.weak()
                     && self.warned.insert(read.path.clone())
                 {
                     let path = read.path.display();
-                    let what = format!(
+                    let message = format!(
                         "{count} of the {} passwords in {path} (first on line {line}) use MD5 \
                          or SHA-1, which is easy to crack",
                         read.users.count()
                     );
-                    self.warn(field, what, "regenerate them with `htpasswd -B`");
+                    self.warn(field, message, "regenerate them with `htpasswd -B`");
                 }
                 Some(read)
             }
             Err(problems) => {
                 for problem in problems {
-                    self.fault(field, problem.what, problem.remedy);
+                    self.error(field, problem.message, problem.hint);
                 }
                 None
             }

@@ -20,15 +20,15 @@ pub(super) fn plan(
         return None;
     }
     if written.algorithms.is_empty() {
-        let remedy = "write `zstd`, `br` or `gzip`, or disable compression with `enabled: false`";
-        diagnostics.fault(&context.field("compression.algorithms"), "the list is empty", remedy);
+        let hint = "write `zstd`, `br` or `gzip`, or disable compression with `enabled: false`";
+        diagnostics.error(&context.field("compression.algorithms"), "the list is empty", hint);
     }
     let types = match &written.types {
         None => Types::default(),
         Some(types) => {
             if types.is_empty() {
-                let remedy = "write media types, or remove the key to use the default types";
-                diagnostics.fault(&context.field("compression.types"), "the list is empty", remedy);
+                let hint = "write media types, or remove the key to use the default types";
+                diagnostics.error(&context.field("compression.types"), "the list is empty", hint);
             }
             Types::of(types.iter().flatten().cloned().collect())
         }

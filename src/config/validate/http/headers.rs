@@ -19,9 +19,9 @@ pub(super) fn plan(
         add: written.add.clone().into_iter().collect(),
         remove: written.remove.iter().flatten().map(|name| name.to_ascii_lowercase()).collect(),
     };
-    if let Err(fault) = HttpRule::check_edits(&edits) {
-        let remedy = "see docs/routing.md for the syntax";
-        diagnostics.fault(&context.field(key), fault.to_string(), remedy);
+    if let Err(error) = HttpRule::check_edits(&edits) {
+        let hint = "see docs/routing.md for the syntax";
+        diagnostics.error(&context.field(key), error.to_string(), hint);
         return HeaderEdits::default();
     }
     edits

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use super::is_whole;
-use crate::config::fault::quote;
+use crate::config::error::quote;
 use crate::config::file::{Items, Match, Route};
 use crate::config::validate::Diagnostics;
 
@@ -22,18 +22,18 @@ pub(super) fn name_routes(
         if let Some((name, route)) = name.as_ref().zip(route.as_ref()) {
             match named.get(name) {
                 Some(first) if route.name.is_some() => {
-                    let what = format!("{} is already the name of routes[{first}]", quote(name));
+                    let message = format!("{} is already the name of routes[{first}]", quote(name));
                     let field = format!("{at}.routes[{i}].name");
-                    diagnostics.fault(&field, what, "give each route a unique name");
+                    diagnostics.error(&field, message, "give each route a unique name");
                 }
                 Some(_) if !is_whole(&format!("{at}.routes[{i}]"), diagnostics) => {}
                 Some(first) => {
-                    let what = format!(
+                    let message = format!(
                         "the name {} generated from its `match` is already used by \
                                  routes[{first}]",
                         quote(name)
                     );
-                    diagnostics.fault(&format!("{at}.routes[{i}]"), what, "add `name:`");
+                    diagnostics.error(&format!("{at}.routes[{i}]"), message, "add `name:`");
                 }
                 None => {
                     named.insert(name.clone(), i);
@@ -71,7 +71,7 @@ fn name_from(matches: &Match) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::file::FieldValues;
+    use crate::config::file::HeaderValues;
 
     #[test]
     fn a_name_made_from_a_match_reads_like_it_and_has_no_slash() {
@@ -87,7 +87,7 @@ mod tests {
             host: vec![Some(String::from("*.Example.com").into())],
             path_prefix: text("/apiA"),
             method: text("GET"),
-            headers: [("x-canary".to_owned(), FieldValues::One("1".to_owned()))].into(),
+            headers: [("x-canary".to_owned(), HeaderValues::One("1".to_owned()))].into(),
             ..Match::default()
         };
         assert_eq!(of(whole.clone()), "GET-*.example.com-apiA-x-canary");

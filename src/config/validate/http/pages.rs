@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::base::file::open;
-use crate::config::fault::Problem;
+use crate::config::error::Problem;
 use crate::config::file::Items;
 use crate::config::validate::Diagnostics;
 use crate::config::validate::context::RuleContext;
@@ -37,15 +37,19 @@ pub(super) fn pages(
             let field = format!("{at}[{i}]");
             match diagnostics.error_page(&diagnostics.file(file)) {
                 Ok(page) if read.iter().any(|other| other.format() == page.format()) => {
-                    let what = "there is already a page in this format";
-                    diagnostics.fault(&field, what, "keep one `.html`, one `.json` and one `.txt`");
+                    let message = "there is already a page in this format";
+                    diagnostics.error(
+                        &field,
+                        message,
+                        "keep one `.html`, one `.json` and one `.txt`",
+                    );
                 }
                 Ok(page) => read.push(page),
-                Err(problem) => diagnostics.fault(&field, problem.what, problem.remedy),
+                Err(problem) => diagnostics.error(&field, problem.message, problem.hint),
             }
         }
         if files.is_empty() {
-            diagnostics.fault(&at, "the list is empty", "write the path of a file");
+            diagnostics.error(&at, "the list is empty", "write the path of a file");
         }
         let class = status.strip_suffix("xx");
         let means = |one: &u16| match class {
@@ -77,19 +81,19 @@ fn read(path: &Path) -> Result<ErrorPage, Problem> {
         "json" => Format::Json,
         "txt" => Format::Text,
         _ => {
-            let what = format!("{} has an unsupported file extension", path.display());
-            return Err(Problem::new(what, "use `.html`, `.json` or `.txt`"));
+            let message = format!("{} has an unsupported file extension", path.display());
+            return Err(Problem::new(message, "use `.html`, `.json` or `.txt`"));
         }
     };
     let mut bytes = Vec::new();
     let read = open(path).and_then(|file| file.take(MAX_BYTES + 1).read_to_end(&mut bytes));
     read.map_err(|error| {
-        let what = format!("{} cannot be read: {error}", path.display());
-        Problem::new(what, "write the path of a readable file, relative to this file")
+        let message = format!("{} cannot be read: {error}", path.display());
+        Problem::new(message, "write the path of a readable file, relative to this file")
     })?;
     if bytes.len() as u64 > MAX_BYTES {
-        let what = format!("{} is larger than 64 KiB", path.display());
-        return Err(Problem::new(what, "link to large images and styles instead"));
+        let message = format!("{} is larger than 64 KiB", path.display());
+        return Err(Problem::new(message, "link to large images and styles instead"));
     }
     let text = String::from_utf8(bytes).map_err(|_| {
         Problem::new(format!("{} is not UTF-8 text", path.display()), "save the file as UTF-8")

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::config::file;
-use crate::config::scalars::{RepeatedMethod, RetryCause};
+use crate::config::scalars::{RetryCause, RetryMethod};
 use crate::config::validate::Diagnostics;
 use crate::config::validate::context::RuleContext;
 use crate::http::retry::{RetriedMethods, RetryPlan};
@@ -21,8 +21,8 @@ pub(super) fn plan(
     let Some(written) = written else { return options.retries.clone() };
     let causes = file::values(&written.on);
     if written.on.is_empty() {
-        let remedy = "write `connect`, `refused` or a status; to disable retries, replace the key with `attempts: 1`";
-        diagnostics.fault(&context.field("retries.on"), "the list is empty", remedy);
+        let hint = "write `connect`, `refused` or a status; to disable retries, replace the key with `attempts: 1`";
+        diagnostics.error(&context.field("retries.on"), "the list is empty", hint);
     }
     let plan = RetryPlan {
         connect: causes.contains(&RetryCause::Connect),
@@ -56,18 +56,18 @@ fn methods(
     diagnostics: &mut Diagnostics<'_>,
 ) -> RetriedMethods {
     let written = file::values(&written.methods);
-    let words = written.iter().filter(|one| !matches!(one, RepeatedMethod::One(_))).count();
+    let words = written.iter().filter(|one| !matches!(one, RetryMethod::One(_))).count();
     if words > 0 && written.len() > 1 {
-        let what = "`idempotent` and `all` cannot be combined with other values";
-        let remedy = "write `idempotent`, `all`, or a list of methods";
-        diagnostics.fault(&context.field("retries.methods"), what, remedy);
+        let message = "`idempotent` and `all` cannot be combined with other values";
+        let hint = "write `idempotent`, `all`, or a list of methods";
+        diagnostics.error(&context.field("retries.methods"), message, hint);
     }
     let mut listed = Vec::new();
     for method in written {
         match method {
-            RepeatedMethod::Idempotent => return RetriedMethods::Idempotent,
-            RepeatedMethod::All => return RetriedMethods::All,
-            RepeatedMethod::One(method) => listed.push(method),
+            RetryMethod::Idempotent => return RetriedMethods::Idempotent,
+            RetryMethod::All => return RetriedMethods::All,
+            RetryMethod::One(method) => listed.push(method),
         }
     }
     RetriedMethods::Listed(listed)
@@ -87,9 +87,9 @@ fn check_timeouts(
         ("request_timeout", options.request_timeout),
     ] {
         if sooner(all) {
-            let what = format!("has no effect, because `http.{key}` expires first");
-            let remedy = "write a shorter timeout, or remove it";
-            diagnostics.warn(&context.field("retries.per_try_timeout"), what, remedy);
+            let message = format!("has no effect, because `http.{key}` expires first");
+            let hint = "write a shorter timeout, or remove it";
+            diagnostics.warn(&context.field("retries.per_try_timeout"), message, hint);
             break;
         }
     }

@@ -34,10 +34,10 @@ pub(super) fn plan(
     if let Some(prefix) = strip_prefix.as_ref().filter(|_| !both)
         && !may_begin_with(&matches.paths, prefix)
     {
-        let what = "none of the route's paths start with this prefix";
-        diagnostics.fault(
+        let message = "none of the route's paths start with this prefix";
+        diagnostics.error(
             &context.field("strip_prefix"),
-            what,
+            message,
             "write a prefix of the paths in `match`",
         );
     }
@@ -106,7 +106,7 @@ fn may_begin_with(paths: &[PathMatch], prefix: &str) -> bool {
 }
 
 /// The most hosts times paths that one route may match: the router knows each host with each path.
-const MOST_MATCHES: usize = 10_000;
+const MAX_MATCHES: usize = 10_000;
 
 fn matches(
     written: &file::Match,
@@ -124,23 +124,23 @@ fn matches(
     let mut found = paths.into_iter().filter(|(_, paths)| !paths.is_empty());
     let first = found.next();
     if let (Some((first, _)), Some((other, _))) = (&first, found.next()) {
-        let what = format!("cannot be combined with `{first}`");
-        let remedy = "keep one of `path`, `path_prefix` and `path_regex`, or write two routes";
-        diagnostics.fault(&context.field(&format!("match.{other}")), what, remedy);
+        let message = format!("cannot be combined with `{first}`");
+        let hint = "keep one of `path`, `path_prefix` and `path_regex`, or write two routes";
+        diagnostics.error(&context.field(&format!("match.{other}")), message, hint);
     }
     let mut methods: Vec<String> = written.method.iter().flatten().cloned().collect();
     methods.sort();
     methods.dedup();
     if methods.iter().any(|method| method == "CONNECT") {
-        let what = "CONNECT never matches, because such requests are rejected before routing";
-        diagnostics.warn(&context.field("match.method"), what, "remove it");
+        let message = "CONNECT never matches, because such requests are rejected before routing";
+        diagnostics.warn(&context.field("match.method"), message, "remove it");
     }
     let mut hosts: Vec<_> = written.host.iter().flatten().map(|host| host.0.clone()).collect();
     let mut paths = first.map_or(Vec::new(), |(_, paths)| paths);
-    if hosts.len().saturating_mul(paths.len()) > MOST_MATCHES {
-        let what = format!("{} hosts with {} paths each are too many", hosts.len(), paths.len());
-        let remedy = format!("keep at most {MOST_MATCHES} combinations, or write several routes");
-        diagnostics.fault(&context.field("match"), what, &remedy);
+    if hosts.len().saturating_mul(paths.len()) > MAX_MATCHES {
+        let message = format!("{} hosts with {} paths each are too many", hosts.len(), paths.len());
+        let hint = format!("keep at most {MAX_MATCHES} combinations, or write several routes");
+        diagnostics.error(&context.field("match"), message, &hint);
         hosts.truncate(1);
         paths.truncate(1);
     }
@@ -161,21 +161,21 @@ fn action(
         ALL.iter().filter(|key| diagnostics.positions.has(&context.field(key))).collect();
     match &*written {
         [] => {
-            let remedy = "add `backends:`, `groups:`, `redirect:` or `respond:`";
-            diagnostics.fault(context.at, "has no action", remedy);
+            let hint = "add `backends:`, `groups:`, `redirect:` or `respond:`";
+            diagnostics.error(context.at, "has no action", hint);
         }
         [_] => {}
         [first, .., other] => {
-            let what = format!("cannot be combined with `{first}`");
-            let remedy = "keep one of `backends`, `groups`, `redirect` and `respond`";
-            diagnostics.fault(&context.field(other), what, remedy);
+            let message = format!("cannot be combined with `{first}`");
+            let hint = "keep one of `backends`, `groups`, `redirect` and `respond`";
+            diagnostics.error(&context.field(other), message, hint);
         }
     }
     if let Some(redirect) = &route.redirect {
         check_unforwarded(context, diagnostics);
         if matches!(redirect.status, 304..=306) {
-            let what = format!("{} is not a redirect status", redirect.status);
-            diagnostics.fault(&context.field("redirect.status"), what, REDIRECTS);
+            let message = format!("{} is not a redirect status", redirect.status);
+            diagnostics.error(&context.field("redirect.status"), message, REDIRECTS);
         }
         let to = redirect.to.clone().unwrap_or_default();
         return RouteAction::Redirect { to, status: redirect.status };
@@ -183,8 +183,8 @@ fn action(
     if let Some(respond) = &route.respond {
         check_unforwarded(context, diagnostics);
         if matches!(respond.status, 204 | 205 | 304) && respond.body.is_some() {
-            let what = format!("a {} response cannot have a body", respond.status);
-            diagnostics.fault(&context.field("respond.body"), what, "remove it");
+            let message = format!("a {} response cannot have a body", respond.status);
+            diagnostics.error(&context.field("respond.body"), message, "remove it");
         }
         return RouteAction::Respond {
             status: respond.status,
@@ -203,8 +203,8 @@ fn check_unforwarded(context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>
     for key in of_requests.iter().chain(file::INHERITED) {
         let field = context.field(key);
         if diagnostics.positions.has(&field) {
-            let what = "has no effect, because this route has no backends";
-            diagnostics.warn(&field, what, "remove it");
+            let message = "has no effect, because this route has no backends";
+            diagnostics.warn(&field, message, "remove it");
         }
     }
 }
@@ -232,7 +232,7 @@ fn groups(
     let mut add = |weight, backends: &Items<_>, at: &str, diagnostics: &mut Diagnostics<'_>| {
         let list = format!("{at}.backends");
         if backends.is_empty() {
-            diagnostics.fault(&list, "the list is empty", "add at least one item");
+            diagnostics.error(&list, "the list is empty", "add at least one item");
         }
         check_loops(context.rule, backends, &list, diagnostics);
         let backends = backends::plans(backends, &tls, &list, diagnostics);
@@ -262,11 +262,11 @@ fn groups(
         }
     }
     if route.groups.as_ref().is_some_and(Vec::is_empty) {
-        diagnostics.fault(&context.field("groups"), "the list is empty", "add at least one item");
+        diagnostics.error(&context.field("groups"), "the list is empty", "add at least one item");
     }
     if !groups.is_empty() && groups.iter().all(|group| group.weight == 0) {
-        let what = "every weight is 0, so no group receives requests";
-        diagnostics.fault(&context.field("groups"), what, "set at least one weight above 0");
+        let message = "every weight is 0, so no group receives requests";
+        diagnostics.error(&context.field("groups"), message, "set at least one weight above 0");
     }
     // Where the rule's own holds, the rule's backends may be enough.
     if route.circuit_breaker.is_some() {
@@ -294,11 +294,11 @@ fn check_loops(
         let Some(address) = address else { continue };
         for listen in file::values(&rule.listen) {
             if listeners::is_loop(listen, address) {
-                let what = format!(
+                let message = format!(
                     "{address} is the rule's own listener {listen}, which would cause a loop"
                 );
                 let field = format!("{list}[{i}].address");
-                diagnostics.fault(&field, what, "write the address of the backend server");
+                diagnostics.error(&field, message, "write the address of the backend server");
                 break;
             }
         }
@@ -317,7 +317,7 @@ fn prefixes(
     };
     let strip = route.strip_prefix.as_ref().or(matched).cloned();
     if route.rewrite_prefix.is_some() && strip.is_none() {
-        let (what, remedy) = match route.matches.path_prefix.len() {
+        let (message, hint) = match route.matches.path_prefix.len() {
             0 | 1 => (
                 "there is no prefix to replace",
                 "add `strip_prefix:`, or `path_prefix:` to the `match:`",
@@ -327,7 +327,7 @@ fn prefixes(
                 "add `strip_prefix:`, or write one route per prefix",
             ),
         };
-        diagnostics.fault(&context.field("rewrite_prefix"), what, remedy);
+        diagnostics.error(&context.field("rewrite_prefix"), message, hint);
     }
     (strip, route.rewrite_prefix.clone())
 }

@@ -1,7 +1,7 @@
 //! Validation of `sticky`, of a rule or a route.
 
 use crate::balance::Policy;
-use crate::config::fault::quote;
+use crate::config::error::quote;
 use crate::config::file::{Balance, SameSite, Sticky, StickyBy};
 use crate::config::validate::Diagnostics;
 use crate::config::validate::context::RuleContext;
@@ -27,8 +27,8 @@ pub(super) fn plan(
     for key in OF_COOKIE {
         let field = format!("{at}.{key}");
         if diagnostics.positions.has(&field) {
-            let what = "is used only with `by: cookie`";
-            diagnostics.warn(&field, what, "write `by: cookie`, or remove it");
+            let message = "is used only with `by: cookie`";
+            diagnostics.warn(&field, message, "write `by: cookie`, or remove it");
         }
     }
     let plan = match &written.by {
@@ -39,8 +39,8 @@ pub(super) fn plan(
     let field = context.field("balance");
     let other = balance.is_some_and(|balance| !matches!(balance, Balance::ConsistentHash));
     if other && diagnostics.positions.has(&field) {
-        let what = "has no effect, because `sticky` selects the backend by consistent hashing";
-        diagnostics.warn(&field, what, "remove it, or write `sticky: { by: cookie }`");
+        let message = "has no effect, because `sticky` selects the backend by consistent hashing";
+        diagnostics.warn(&field, message, "remove it, or write `sticky: { by: cookie }`");
     }
     Some(plan)
 }
@@ -58,19 +58,19 @@ fn cookie(
     let must_be_secure = prefixes.iter().any(|prefix| name.starts_with(prefix));
     let secure = written.secure.or(must_be_secure.then_some(true));
     if must_be_secure && secure == Some(false) {
-        let what =
+        let message =
             format!("browsers reject the cookie {} unless it is secure", quote(&written.name));
-        diagnostics.fault(&format!("{at}.secure"), what, "remove it, or rename the cookie");
+        diagnostics.error(&format!("{at}.secure"), message, "remove it, or rename the cookie");
     }
     if written.same_site == SameSite::None && secure == Some(false) {
-        let what = "browsers accept `same_site: none` only on a secure cookie";
-        diagnostics.fault(&format!("{at}.secure"), what, "remove it, or write `same_site: lax`");
+        let message = "browsers accept `same_site: none` only on a secure cookie";
+        diagnostics.error(&format!("{at}.secure"), message, "remove it, or write `same_site: lax`");
     }
     if name.starts_with("__host-") && (written.path != "/" || domain.is_some()) {
-        let what = "browsers accept a `__Host-…` cookie only with path `/` and no domain";
-        diagnostics.fault(
+        let message = "browsers accept a `__Host-…` cookie only with path `/` and no domain";
+        diagnostics.error(
             &format!("{at}.name"),
-            what,
+            message,
             "remove `path` and `domain`, or rename the cookie",
         );
     }
@@ -82,13 +82,13 @@ fn cookie(
             !below.is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
         });
         if let Some(host) = outside {
-            let what = format!(
+            let message = format!(
                 "{} is outside this domain, so browsers would reject the cookie",
                 quote(host)
             );
-            diagnostics.fault(
+            diagnostics.error(
                 &format!("{at}.domain"),
-                what,
+                message,
                 "write the route's host or one of its parent domains",
             );
         }

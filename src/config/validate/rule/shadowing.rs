@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use super::{Diagnostics, RuleContext};
-use crate::config::fault::quote;
+use crate::config::error::quote;
 use crate::http::route::{MatchPlan, PathPattern};
 use crate::proxy::http::match_plans;
 use crate::proxy::http_plan::{HttpPlan, RouteAction, RoutePlan};
@@ -22,8 +22,8 @@ pub(super) fn check(http: &HttpPlan, context: RuleContext<'_>, diagnostics: &mut
         let (route, winner) = (route_of[shadowed], route_of[winner]);
         if route != winner && warned.insert(route) {
             let label = quote(&plans[shadowed].label());
-            let what = format!("{label} is shadowed by routes[{winner}] {why}");
-            diagnostics.warn(&context.field(&format!("routes[{route}].match")), what, hint);
+            let message = format!("{label} is shadowed by routes[{winner}] {why}");
+            diagnostics.warn(&context.field(&format!("routes[{route}].match")), message, hint);
         }
     };
     for (shadowed, winner) in MatchPlan::shadowed_by_host(&plans) {

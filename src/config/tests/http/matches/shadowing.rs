@@ -9,7 +9,7 @@ fn warnings(blocked: &str, served: &str, more: &str) -> Vec<String> {
          {{ match: {{ {served} }}, backends: [\"b:1\"] }}, {more}]"
     );
     let warnings = good(&http_rule(&routes)).warnings;
-    warnings.iter().map(|warning| format!("{}: {}", warning.field, warning.what)).collect()
+    warnings.iter().map(|warning| format!("{}: {}", warning.field, warning.message)).collect()
 }
 
 #[test]
@@ -71,7 +71,10 @@ fn route_authorization_that_denies_nobody_is_reported() {
     );
     let warnings = read_http(&text, dir.path()).unwrap().warnings;
     let found = warnings.iter().find(|warning| warning.field == "rules[0].routes[0].authorization");
-    assert!(found.is_some_and(|warning| warning.what.contains("denies no client")), "{warnings:?}");
+    assert!(
+        found.is_some_and(|warning| warning.message.contains("denies no client")),
+        "{warnings:?}"
+    );
 }
 
 #[test]

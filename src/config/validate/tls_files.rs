@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::Diagnostics;
 use crate::base::time;
 use crate::cluster::transport::keyring::file::open_to_others;
-use crate::config::fault::Problem;
+use crate::config::error::Problem;
 use crate::config::plan::AdminPlan;
 use crate::net::tls::{
     Certificate, CertificateFiles, Expiring, ExpiringKind, FileRole, MaterialError,
@@ -26,7 +26,7 @@ impl AdminPlan {
 
 impl Diagnostics<'_> {
     /// The key of `cert`: the one that is written, or else the one in the same file.
-    pub(super) fn key_of<'a>(
+    pub(super) fn key_file<'a>(
         &self,
         at: &str,
         cert: Option<&'a Path>,
@@ -48,9 +48,9 @@ impl Diagnostics<'_> {
     ) -> Option<Arc<Certificate>> {
         let certificate = self.certificate(at, cert, key, ocsp)?;
         if !certificate.facts.for_servers {
-            let what =
+            let message =
                 "its extended key usage excludes server authentication, so clients will reject it";
-            self.warn(&format!("{at}.cert"), what, "use a server certificate");
+            self.warn(&format!("{at}.cert"), message, "use a server certificate");
         }
         Some(certificate)
     }
@@ -64,9 +64,9 @@ impl Diagnostics<'_> {
     ) -> Option<Arc<Certificate>> {
         let certificate = self.certificate(at, cert, key, None)?;
         if !certificate.facts.for_clients {
-            let what =
+            let message =
                 "its extended key usage excludes client authentication, so backends will reject it";
-            self.warn(&format!("{at}.cert"), what, "use a client certificate");
+            self.warn(&format!("{at}.cert"), message, "use a client certificate");
         }
         Some(certificate)
     }
@@ -81,7 +81,7 @@ impl Diagnostics<'_> {
         let [cert, key] = [cert, key].map(|path| self.file(path));
         let ocsp = ocsp.map(|path| self.file(path));
         let read = self.cache.certificate(CertificateFiles { cert, key, ocsp });
-        let certificate = self.or_fault(read, |which| match which {
+        let certificate = self.or_error(read, |which| match which {
             FileRole::Key => format!("{at}.key"),
             FileRole::Ocsp => format!("{at}.ocsp"),
             _ => format!("{at}.cert"),
@@ -90,21 +90,21 @@ impl Diagnostics<'_> {
         if self.warned.insert(cert.clone()) {
             for dated in certificate.dated() {
                 let key = if dated.kind == ExpiringKind::OcspResponse { "ocsp" } else { "cert" };
-                self.warn_of_expiry(&format!("{at}.{key}"), &dated);
+                self.warn_about_expiry(&format!("{at}.{key}"), &dated);
             }
         }
         if self.warned.insert(key.clone()) && open_to_others(key) {
-            let what = format!("{} is readable by other users", key.display());
-            self.warn(&format!("{at}.key"), what, format!("chmod 600 {}", key.display()));
+            let message = format!("{} is readable by other users", key.display());
+            self.warn(&format!("{at}.key"), message, format!("chmod 600 {}", key.display()));
         }
         Some(certificate)
     }
 
     /// Reads the authorities that `field` names.
-    pub(super) fn authorities(&mut self, field: &str, file: &Path) -> Option<Arc<Roots>> {
+    pub(super) fn ca_certificates(&mut self, field: &str, file: &Path) -> Option<Arc<Roots>> {
         let roots = self.roots(field, file)?;
         if self.warned.insert(roots.file.clone()) {
-            roots.dated().for_each(|dated| self.warn_of_expiry(field, &dated));
+            roots.dated().for_each(|dated| self.warn_about_expiry(field, &dated));
         }
         Some(roots)
     }
@@ -115,7 +115,7 @@ impl Diagnostics<'_> {
             let file = self.file(file);
             self.cache.roots(file)
         };
-        self.or_fault(read, |_| field.to_owned())
+        self.or_error(read, |_| field.to_owned())
     }
 
     /// Reads the revocation lists that `field` names.
@@ -124,9 +124,9 @@ impl Diagnostics<'_> {
             let file = self.file(file);
             self.cache.crl(file)
         };
-        let revoked = self.or_fault(read, |_| field.to_owned())?;
+        let revoked = self.or_error(read, |_| field.to_owned())?;
         if self.warned.insert(revoked.file.clone()) {
-            revoked.dated().for_each(|dated| self.warn_of_expiry(field, &dated));
+            revoked.dated().for_each(|dated| self.warn_about_expiry(field, &dated));
         }
         Some(revoked)
     }
@@ -138,15 +138,15 @@ impl Diagnostics<'_> {
             .get_or_insert_with(|| rustls_native_certs::load_native_certs().certs.len())
     }
 
-    fn or_fault<T>(
+    fn or_error<T>(
         &mut self,
         read: Result<Arc<T>, MaterialError>,
         field: impl FnOnce(FileRole) -> String,
     ) -> Option<Arc<T>> {
-        read.map_err(|error| self.fault(&field(error.which), error.what, error.remedy)).ok()
+        read.map_err(|error| self.error(&field(error.which), error.what, error.remedy)).ok()
     }
 
-    fn warn_of_expiry(&mut self, field: &str, dated: &Expiring) {
+    fn warn_about_expiry(&mut self, field: &str, dated: &Expiring) {
         if let Some(trouble) = dated.trouble(time::unix_ms()) {
             self.warn(field, format!("{} {trouble}", dated.subject()), dated.remedy());
         }

@@ -18,7 +18,7 @@ const LOGINS: &[&str] = &["auth", "login", "pass", "secret", "token", "user"];
 type Named = HashMap<(usize, u64, u64), String>;
 
 /// The secrets that were found.
-pub(super) struct Hidden {
+pub(super) struct Secrets {
     named: Named,
     /// Nothing is hidden.
     revealed: bool,
@@ -52,9 +52,9 @@ fn place(position: Position) -> (usize, u64, u64) {
     (position.part, position.line, position.column)
 }
 
-impl Hidden {
+impl Secrets {
     pub(super) fn new(named: Named, revealed: bool) -> Self {
-        Hidden { named, revealed, numbers: RefCell::default() }
+        Secrets { named, revealed, numbers: RefCell::default() }
     }
 
     /// The text in place of `secret`, in which the names of variables stay.
@@ -181,7 +181,7 @@ mod tests {
 
     #[test]
     fn urls_and_headers_keep_all_but_their_secrets() {
-        let hidden = Hidden::new(Named::new(), false);
+        let hidden = Secrets::new(Named::new(), false);
         for (text, shown) in [
             ("https://{host}{path}", "https://{host}{path}"),
             ("https://a:b@c/d@e?f=g", "https://hidden-1@c/d@e?f=g"),
@@ -200,7 +200,7 @@ mod tests {
 
     #[test]
     fn passwords_are_hidden_wherever_a_url_appears_in_a_value() {
-        let hidden = Hidden::new(Named::new(), false);
+        let hidden = Secrets::new(Named::new(), false);
         for (text, shown) in [
             ("<https://a:b@c/>; rel=next", "<https://hidden-1@c/>; rel=next"),
             ("use s3+tls://a:b@c today", "use s3+tls://hidden-1@c today"),
@@ -214,7 +214,7 @@ mod tests {
 
     #[test]
     fn beside_variables_the_files_own_secrets_stay_hidden() {
-        let hidden = Hidden::new(Named::new(), false);
+        let hidden = Secrets::new(Named::new(), false);
         for (text, shown) in [
             ("https://${HOST}/?token=${T}&key=b", "https://${HOST}/?token=${T}&key=hidden-1"),
             ("${SITE}/?token=b", "${SITE}/?token=hidden-1"),
@@ -235,7 +235,7 @@ mod tests {
             ("/a?token=ab cd", "/a?token=hidden-1"),
             ("/a?b=c https://d/?token=e", "/a?b=c https://d/?token=hidden-1"),
         ] {
-            assert_eq!(Hidden::new(Named::new(), false).in_url(text), shown);
+            assert_eq!(Secrets::new(Named::new(), false).in_url(text), shown);
         }
     }
 }

@@ -6,7 +6,7 @@ use std::iter;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::fault::Problem;
+use super::error::Problem;
 use super::file_set::FileFingerprints;
 use super::plan::Plan;
 use super::user_file;
@@ -110,7 +110,7 @@ impl Plan {
     pub fn reload_material(&self) -> (Plan, Vec<MaterialError>) {
         let mut plan = self.clone();
         let mut cache = FileCache::default();
-        let mut faults: Vec<MaterialError> = Vec::new();
+        let mut errors: Vec<MaterialError> = Vec::new();
         for_each_material(&mut plan, |material| {
             let read = match material {
                 Material::Certificate(held) => {
@@ -129,17 +129,17 @@ impl Plan {
                         if let Some(remaining) = user_file::without_revoked(held) {
                             *held = Arc::new(remaining);
                         }
-                        let Problem { what, remedy } = problems.swap_remove(0);
-                        Err(MaterialError { which: FileRole::Users, what, remedy })
+                        let Problem { message, hint } = problems.swap_remove(0);
+                        Err(MaterialError { which: FileRole::Users, what: message, remedy: hint })
                     }
                 },
             };
-            faults.extend(read.err().filter(|fault| !faults.contains(fault)));
+            errors.extend(read.err().filter(|error| !errors.contains(error)));
         });
-        if let Err(Problem { what, remedy }) = plan.admin.reload_token() {
-            faults.push(MaterialError { which: FileRole::Users, what, remedy });
+        if let Err(Problem { message, hint }) = plan.admin.reload_token() {
+            errors.push(MaterialError { which: FileRole::Users, what: message, remedy: hint });
         }
-        (plan, faults)
+        (plan, errors)
     }
 }
 

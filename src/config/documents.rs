@@ -6,10 +6,10 @@ use std::io::{self, Read as _};
 use std::path::Path;
 use std::sync::Arc;
 
-use super::fault::{Fault, quote};
+use super::error::{Fault, quote};
 use super::file_watch::files_in;
 use super::yaml::{self, MAX_BYTES, SpannedNode, Value};
-use super::{Open, file_fault};
+use super::{Open, file_error};
 use crate::base::text::{self, TextError};
 
 /// The files of a configuration: names and texts. One that is a single file has no name.
@@ -22,10 +22,11 @@ pub(super) fn read(path: &Path, open: Open, room: &mut u64) -> Result<String, Fa
     read.map_err(|error| {
         // Of a link it is not this name that is missing.
         if let Ok(target) = path.read_link() {
-            let what = format!("is a link to {}, which cannot be read: {error}", target.display());
-            return file_fault(what, "fix the link, or remove it");
+            let message =
+                format!("is a link to {}, which cannot be read: {error}", target.display());
+            return file_error(message, "fix the link, or remove it");
         }
-        let remedy = match error.kind() {
+        let hint = match error.kind() {
             io::ErrorKind::NotFound => {
                 "create one with `tidegate init`, select another with `--config`, or run \
                  `tidegate demo`, which needs no file"
@@ -36,17 +37,17 @@ pub(super) fn read(path: &Path, open: Open, room: &mut u64) -> Result<String, Fa
             }
             _ => "pass its path with `--config`",
         };
-        file_fault(format!("cannot be read: {error}"), remedy)
+        file_error(format!("cannot be read: {error}"), hint)
     })?;
     *room = room
         .checked_sub(bytes.len() as u64)
-        .ok_or_else(|| file_fault("is larger than 16 MiB", "reduce the size of the file"))?;
+        .ok_or_else(|| file_error("is larger than 16 MiB", "reduce the size of the file"))?;
     text::decode(bytes).map_err(|error| match error {
         TextError::Utf8(line) => {
-            let fault = file_fault("is not UTF-8 text", "save the file as UTF-8");
-            Fault { line: Some(line), ..fault }
+            let error = file_error("is not UTF-8 text", "save the file as UTF-8");
+            Fault { line: Some(line), ..error }
         }
-        TextError::Utf16 => file_fault(error.to_string(), "save the file as UTF-8"),
+        TextError::Utf16 => file_error(error.to_string(), "save the file as UTF-8"),
     })
 }
 
@@ -56,17 +57,17 @@ pub(super) fn read(path: &Path, open: Open, room: &mut u64) -> Result<String, Fa
 /// The faults of all files that cannot be read.
 pub(super) fn read_dir(path: &Path, open: Open) -> Result<Texts, Vec<Fault>> {
     let files = files_in(path).map_err(|error| {
-        vec![file_fault(format!("cannot be read: {error}"), "pass its path with `--config`")]
+        vec![file_error(format!("cannot be read: {error}"), "pass its path with `--config`")]
     })?;
-    let (mut room, mut texts, mut faults) = (MAX_BYTES, Vec::new(), Vec::new());
+    let (mut room, mut texts, mut errors) = (MAX_BYTES, Vec::new(), Vec::new());
     for file in &files {
         let name = file.display().to_string();
         match read(file, open, &mut room) {
             Ok(text) => texts.push((name, text)),
-            Err(fault) => faults.push(Fault { file: Some(name.into()), ..fault }),
+            Err(error) => errors.push(Fault { file: Some(name.into()), ..error }),
         }
     }
-    if faults.is_empty() { Ok(texts) } else { Err(faults) }
+    if errors.is_empty() { Ok(texts) } else { Err(errors) }
 }
 
 /// Parses `texts`: the tree, and the names by which its positions tell the files apart.
@@ -77,22 +78,22 @@ pub(super) fn parse(texts: &Texts) -> Result<(SpannedNode, Vec<Arc<str>>), Vec<F
     if let [(name, text)] = &**texts
         && name.is_empty()
     {
-        return yaml::read(text).map(|tree| (tree, Vec::new())).map_err(|fault| vec![fault]);
+        return yaml::read(text).map(|tree| (tree, Vec::new())).map_err(|error| vec![error]);
     }
     let names: Vec<Arc<str>> = texts.iter().map(|(name, _)| name.as_str().into()).collect();
-    let (mut sections, mut faults) = (Sections::default(), Vec::new());
+    let (mut sections, mut errors) = (Sections::default(), Vec::new());
     for (part, (_, text)) in texts.iter().enumerate() {
         let tree = yaml::read_part(text, part);
         let added = tree.and_then(|tree| tree.map_or(Ok(()), |tree| sections.add(tree, &names)));
-        let in_file = |fault| Fault { file: Some(Arc::clone(&names[part])), ..fault };
-        faults.extend(added.err().map(in_file));
+        let in_file = |error| Fault { file: Some(Arc::clone(&names[part])), ..error };
+        errors.extend(added.err().map(in_file));
     }
-    if !faults.is_empty() {
-        return Err(faults);
+    if !errors.is_empty() {
+        return Err(errors);
     }
     let Some((first, _)) = sections.pairs.first() else {
-        let what = "is a directory without a `*.yaml` configuration file";
-        return Err(vec![file_fault(what, "add a file with at least `rules:`")]);
+        let message = "is a directory without a `*.yaml` configuration file";
+        return Err(vec![file_error(message, "add a file with at least `rules:`")]);
     };
     Ok((SpannedNode { position: first.position, value: Value::Map(sections.pairs) }, names))
 }
@@ -109,7 +110,11 @@ impl Sections {
     /// Adds those of one file: its rules to the others', everything else as the only one.
     fn add(&mut self, tree: SpannedNode, names: &[Arc<str>]) -> Result<(), Fault> {
         let Value::Map(pairs) = tree.value else {
-            return Err(yaml::fault(tree.position, "the file is not a mapping", "write `rules:`"));
+            return Err(yaml::error_at(
+                tree.position,
+                "the file is not a mapping",
+                "write `rules:`",
+            ));
         };
         for (key, value) in pairs {
             let name = match &key.value {
@@ -135,8 +140,8 @@ impl Sections {
                 Some(_) if name.starts_with("x_") => {}
                 Some((first, _)) => {
                     let first = &names[first.position.part];
-                    let what = format!("{} is already set in {first}", quote(&name));
-                    return Err(yaml::fault(key.position, &what, "keep one of them"));
+                    let message = format!("{} is already set in {first}", quote(&name));
+                    return Err(yaml::error_at(key.position, &message, "keep one of them"));
                 }
             }
         }

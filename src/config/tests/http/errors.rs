@@ -4,15 +4,15 @@ use super::*;
 
 /// Every fault as `field: what; remedy`, for a rule with `more`.
 #[track_caller]
-pub(super) fn faults(more: &str) -> Vec<String> {
+pub(super) fn errors(more: &str) -> Vec<String> {
     let text = http_rule(more);
-    let Err(faults) = read_http(&text, Path::new("/nowhere")) else { panic!("accepted:\n{text}") };
-    let shown = |fault: &Fault| {
-        assert!(fault.line.is_some(), "{fault:?}");
-        let field = fault.field.strip_prefix("rules[0].").unwrap_or(&fault.field);
-        format!("{field}: {}; {}", fault.what, fault.remedy)
+    let Err(errors) = read_http(&text, Path::new("/nowhere")) else { panic!("accepted:\n{text}") };
+    let shown = |error: &Fault| {
+        assert!(error.line.is_some(), "{error:?}");
+        let field = error.field.strip_prefix("rules[0].").unwrap_or(&error.field);
+        format!("{field}: {}; {}", error.message, error.hint)
     };
-    faults.iter().map(shown).collect()
+    errors.iter().map(shown).collect()
 }
 
 #[test]
@@ -122,7 +122,7 @@ fn every_fault_of_a_route_says_what_to_write() {
             "rate_limit.key: requires a client identity",
         ),
     ] {
-        let found = faults(&format!("routes: [{{ {text} }}]"));
+        let found = errors(&format!("routes: [{{ {text} }}]"));
         let expected = match expected.strip_prefix(": ") {
             Some(rest) => format!("routes[0]: {rest}"),
             None => format!("routes[0].{expected}"),
@@ -211,13 +211,14 @@ fn every_fault_of_a_rule_says_what_to_write() {
             "routes[1]: routes[0] matches the same requests; keep one",
         ),
     ] {
-        let found = faults(text);
+        let found = errors(text);
         assert!(found.len() == 1 && found[0].starts_with(expected), "{text}: {found:#?}");
     }
     let alpn =
-        faults("backends: [\"b:1\"]\ntls: { cert: a, key: b, alpn: [h2, http/1.1, x] }").join("\n");
-    let refused = "tls.alpn[2]: `x` is not supported on an HTTP rule; write `alpn: [h2, http/1.1]`";
-    assert!(alpn.contains(refused) && !alpn.contains("tls.alpn[0]"), "{alpn}");
+        errors("backends: [\"b:1\"]\ntls: { cert: a, key: b, alpn: [h2, http/1.1, x] }").join("\n");
+    let rejected =
+        "tls.alpn[2]: `x` is not supported on an HTTP rule; write `alpn: [h2, http/1.1]`";
+    assert!(alpn.contains(rejected) && !alpn.contains("tls.alpn[0]"), "{alpn}");
 }
 
 #[test]
@@ -230,12 +231,12 @@ fn what_only_one_protocol_can_do_is_refused_in_the_other_with_the_remedy() {
         ("rate_limit", "rate_limit: { requests_per_second: 5, key: \"header:X-Api-Key\" }"),
     ] {
         let all = bad(&rule(text));
-        let fault = all.iter().next().unwrap();
-        assert_eq!((all.len(), &*fault.field), (1, &*format!("rules[0].{field}")), "{all}");
-        assert!(fault.remedy.contains("`protocol: http`"), "{all}");
+        let error = all.iter().next().unwrap();
+        assert_eq!((all.len(), &*error.field), (1, &*format!("rules[0].{field}")), "{all}");
+        assert!(error.hint.contains("`protocol: http`"), "{all}");
     }
     let routes = "backends: [\"b:1\"]\ntls: { cert: a, key: b, routes: [{ server_name: a.b, backends: [\"b:2\"] }] }";
-    let found = faults(routes).join("\n");
+    let found = errors(routes).join("\n");
     assert!(found.contains("tls.routes: an HTTP rule routes each request"), "{found}");
 }
 
@@ -247,10 +248,10 @@ fn routes_whose_match_was_refused_are_not_called_alike() {
         (["/a", "/b"], "write a mapping"),
     ] {
         let [one, other] = matches;
-        let found = faults(&format!(
+        let found = errors(&format!(
             "routes: [{{ match: {one}, respond: 404 }}, {{ match: {other}, respond: 404 }}]"
         ));
-        let alike = found.iter().all(|fault| fault.contains(expected));
+        let alike = found.iter().all(|error| error.contains(expected));
         assert!(found.len() == 2 && alike, "{found:?}");
     }
 }
@@ -260,10 +261,10 @@ fn a_refused_word_is_the_only_fault_of_what_depends_on_it() {
     let text = http_rule("routes: [{ respond: 404 }]").replace("protocol: http", "protocol: htpp");
     let all = bad(&text);
     assert_eq!(all.len(), 1, "{all}");
-    assert!(all.iter().all(|fault| fault.remedy.contains("did you mean `http`?")), "{all}");
+    assert!(all.iter().all(|error| error.hint.contains("did you mean `http`?")), "{all}");
     for (limit, field) in [("limit: 5, window: 60", "window"), ("limit: x, window: 1s", "limit")] {
         let all = bad(&rule(&format!("rate_limit: {{ {limit} }}")));
-        let fields: Vec<_> = all.iter().map(|fault| &*fault.field).collect();
+        let fields: Vec<_> = all.iter().map(|error| &*error.field).collect();
         assert_eq!(fields, [format!("rules[0].rate_limit.{field}")], "{all}");
     }
 }
@@ -274,9 +275,9 @@ fn a_rule_cannot_have_the_name_of_a_route() {
   - { name: a, listen: \"0.0.0.0:80\", protocol: http, routes: [{ name: b, respond: 404 }] }
   - { name: a/b, listen: \"0.0.0.0:81\", backends: [\"b:1\"] }
 ";
-    let faults = read_http(text, Path::new("")).unwrap_err().to_string();
+    let errors = read_http(text, Path::new("")).unwrap_err().to_string();
     let expected = "lb.yaml:3:13: rules[1].name: `a/b` is also the route `b` of rule `a`; give";
-    assert!(faults.starts_with(expected), "{faults}");
+    assert!(errors.starts_with(expected), "{errors}");
 
     let text = "rules:
   - name: a
@@ -285,10 +286,10 @@ fn a_rule_cannot_have_the_name_of_a_route() {
     routes: [{ name: b, groups: [{ weight: 1, backends: [\"b:1\"] }, { weight: 1, backends: [\"b:2\"] }] }]
   - { name: a/b#2, listen: \"0.0.0.0:81\", backends: [\"b:1\"] }
 ";
-    let faults = read_http(text, Path::new("")).unwrap_err().to_string();
+    let errors = read_http(text, Path::new("")).unwrap_err().to_string();
     assert!(
-        faults.contains("rules[1].name: `a/b#2` is also the route `b` of rule `a`"),
-        "{faults}"
+        errors.contains("rules[1].name: `a/b#2` is also the route `b` of rule `a`"),
+        "{errors}"
     );
 }
 
@@ -309,9 +310,9 @@ fn every_fault_of_retries_says_what_to_write() {
         ),
         ("budget: 0.2", "budget: `0.2` may be a fraction or a percentage"),
     ] {
-        let faults = faults(&format!("backends: [\"b:1\"]\nretries: {{ {text} }}"));
-        let whole = faults.len() == 1 && faults[0].starts_with(&format!("retries.{expected}"));
-        assert!(whole, "{text}: {faults:?}");
+        let errors = errors(&format!("backends: [\"b:1\"]\nretries: {{ {text} }}"));
+        let whole = errors.len() == 1 && errors[0].starts_with(&format!("retries.{expected}"));
+        assert!(whole, "{text}: {errors:?}");
     }
     for (text, warned) in [
         ("per_try_timeout: 5s", false),
@@ -354,7 +355,7 @@ fn limits_that_nobody_could_keep_are_refused_with_what_to_write() {
             "routes[0].backend_connection_limit.adaptive: an adaptive limit is computed per node",
         ),
     ] {
-        let found = faults(&text);
+        let found = errors(&text);
         assert!(found.len() == 1 && found[0].starts_with(expected), "{text}: {found:?}");
     }
 }
@@ -363,8 +364,8 @@ fn limits_that_nobody_could_keep_are_refused_with_what_to_write() {
 fn a_tcp_rule_knows_no_latency() {
     for key in ["balance: peak_ewma", "backend_connection_limit: { limit: 5, adaptive: true }"] {
         let text = format!("rules: [{{ listen: \":1\", backends: [\"b:1\"], {key} }}]");
-        let faults = read_http(&text, Path::new("/nowhere")).unwrap_err();
-        let shown = faults.to_string();
+        let errors = read_http(&text, Path::new("/nowhere")).unwrap_err();
+        let shown = errors.to_string();
         assert!(
             shown.contains("requires response latency") && shown.contains("protocol: http"),
             "{shown}"

@@ -17,9 +17,9 @@ pub struct Fault {
     /// `rules[0].backends[1].address`; empty for the file as a whole.
     pub field: String,
     /// What is wrong.
-    pub what: String,
+    pub message: String,
     /// How to correct it, in the imperative.
-    pub remedy: String,
+    pub hint: String,
 }
 
 /// Most faults that are printed: more than anyone reads, and few enough for a log.
@@ -90,11 +90,11 @@ impl std::error::Error for Faults {}
 
 impl fmt::Display for Faults {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (i, fault) in self.all.iter().take(MAX_PRINTED).enumerate() {
+        for (i, error) in self.all.iter().take(MAX_PRINTED).enumerate() {
             if i > 0 {
                 writeln!(f)?;
             }
-            fault.write(f, &self.file)?;
+            error.write(f, &self.file)?;
         }
         match self.all.len().saturating_sub(MAX_PRINTED) {
             0 => Ok(()),
@@ -132,9 +132,9 @@ impl Fault {
         if !self.field.is_empty() {
             write!(f, ": {}", self.field)?;
         }
-        write!(f, ": {}", self.what)?;
-        if !self.remedy.is_empty() {
-            write!(f, "; {}", self.remedy)?;
+        write!(f, ": {}", self.message)?;
+        if !self.hint.is_empty() {
+            write!(f, "; {}", self.hint)?;
         }
         Ok(())
     }
@@ -143,27 +143,27 @@ impl Fault {
 /// What is wrong with one value and how to correct it, before its position is known.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Problem {
-    pub(super) what: String,
-    pub(super) remedy: String,
+    pub(super) message: String,
+    pub(super) hint: String,
 }
 
 impl Problem {
-    pub(super) fn new(what: impl Into<String>, remedy: impl Into<String>) -> Self {
-        Problem { what: what.into(), remedy: remedy.into() }
+    pub(super) fn new(message: impl Into<String>, hint: impl Into<String>) -> Self {
+        Problem { message: message.into(), hint: hint.into() }
     }
 }
 
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}; {}", self.what, self.remedy)
+        write!(f, "{}; {}", self.message, self.hint)
     }
 }
 
 /// `text` quoted for a message: without control characters, and short.
 pub(super) fn quote(text: &str) -> String {
-    const MOST: usize = 60;
-    let mut shown: String = text.chars().take(MOST).flat_map(char::escape_debug).collect();
-    if text.chars().nth(MOST).is_some() {
+    const MAX: usize = 60;
+    let mut shown: String = text.chars().take(MAX).flat_map(char::escape_debug).collect();
+    if text.chars().nth(MAX).is_some() {
         shown.push('…');
     }
     format!("`{shown}`")
@@ -175,20 +175,20 @@ mod tests {
 
     #[test]
     fn faults_print_in_the_order_of_the_file_with_place_field_and_remedy() {
-        let fault = |line, field: &str| Fault {
+        let error = |line, field: &str| Fault {
             file: None,
             line,
             column: line.map(|_| 3),
             field: field.into(),
-            what: "is wrong".into(),
-            remedy: "write it right".into(),
+            message: "is wrong".into(),
+            hint: "write it right".into(),
         };
-        let faults = Faults::new("lb.yaml", vec![fault(Some(9), "b"), fault(Some(2), "a")]);
+        let errors = Faults::new("lb.yaml", vec![error(Some(9), "b"), error(Some(2), "a")]);
         assert_eq!(
-            faults.to_string(),
+            errors.to_string(),
             "lb.yaml:2:3: a: is wrong; write it right\nlb.yaml:9:3: b: is wrong; write it right"
         );
-        assert_eq!(fault(None, "").in_file("x"), "x: is wrong; write it right");
+        assert_eq!(error(None, "").in_file("x"), "x: is wrong; write it right");
     }
 
     #[test]
@@ -199,8 +199,8 @@ mod tests {
             line: Some(line),
             column: None,
             field: String::new(),
-            what: one.what.clone(),
-            remedy: one.remedy.clone(),
+            message: one.message.clone(),
+            hint: one.hint.clone(),
         };
         let text = Faults::new("x", (1..=1000).map(place).collect()).to_string();
         assert!(text.starts_with("x:1: is wrong\nx:2: is wrong\n"), "{text}");

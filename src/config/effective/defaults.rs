@@ -1,7 +1,7 @@
 //! Defaults that depend on what else is written. Where a key may not stand beside another, or would
 //! mean more than its default does, none is shown.
 
-use crate::config::file::{Clean, File, Mapping, Retries};
+use crate::config::file::{File, Mapping, Retries, Yaml};
 use crate::config::plan::Plan;
 use crate::proxy::RulePlan;
 
@@ -10,10 +10,10 @@ pub(super) enum Fill {
     /// The default of its type.
     Default,
     /// This.
-    Value(Clean),
+    Value(Yaml),
     /// This, which follows from the rest. Written out it would mean the same, and yet make another
     /// digest: nodes that show it and nodes that do not would seem to differ.
-    Derived(Clean),
+    Derived(Yaml),
     /// Nothing that could be written.
     Nothing,
 }
@@ -21,7 +21,7 @@ pub(super) enum Fill {
 /// What holds in the section `at`, of which `written` is there, without `key`.
 pub(super) fn fill(key: &str, at: &str, written: &Mapping, plan: &Plan) -> Fill {
     let has = |key: &str| written.contains_key(key);
-    let is = |key: &str, word: &str| written.get(key).and_then(Clean::as_str) == Some(word);
+    let is = |key: &str, word: &str| written.get(key).and_then(Yaml::as_str) == Some(word);
     let only_if = |holds: bool| if holds { Fill::Default } else { Fill::Nothing };
     // The last name: `rules[3].routes[0]` is a route.
     let section = at.rsplit('.').next().unwrap_or_default();
@@ -54,7 +54,7 @@ pub(super) fn fill(key: &str, at: &str, written: &Mapping, plan: &Plan) -> Fill 
         ("backend_connection_limit", "adaptive") => Fill::Value(false.into()),
         ("retries", "on") => {
             let causes = Retries::default().on.into_iter().flatten();
-            Fill::Value(Clean::Sequence(causes.map(|cause| cause.0.word().into()).collect()))
+            Fill::Value(Yaml::Sequence(causes.map(|cause| cause.0.word().into()).collect()))
         }
         ("health_check", "on_down") => Fill::Value("keep".into()),
         // Of cookies alone.
@@ -93,17 +93,17 @@ pub(super) fn rule_at<'p>(at: &str, plan: &'p Plan) -> Option<&'p RulePlan> {
     plan.rules.get(index.parse::<usize>().ok()?)
 }
 
-fn scope(plan: &Plan) -> Clean {
+fn scope(plan: &Plan) -> Yaml {
     if plan.cluster.is_some() { "cluster" } else { "node" }.into()
 }
 
 /// What a bucket saves where nothing is said of it; `None`: no whole number, or there is no bucket.
-fn burst(written: &Mapping) -> Option<Clean> {
-    if written.get("type").and_then(Clean::as_str) == Some("fixed_window") {
+fn burst(written: &Mapping) -> Option<Yaml> {
+    if written.get("type").and_then(Yaml::as_str) == Some("fixed_window") {
         return None;
     }
     let rates = ["requests_per_second", "connections_per_second"];
-    let rate = rates.iter().find_map(|key| written.get(*key)).and_then(Clean::as_f64);
+    let rate = rates.iter().find_map(|key| written.get(*key)).and_then(Yaml::as_f64);
     match rate {
         Some(rate) if rate.fract() == 0.0 && rate >= 1.0 => Some((rate as u64).into()),
         Some(_) => None,

@@ -71,9 +71,9 @@ cluster: { bind_addr: "9.9.9.9:9090", peers: ["n2"], advertise_addr: "0.0.0.0:90
     reported.sort();
     expected.sort();
     assert_eq!(reported, expected);
-    for fault in &bad(text) {
-        assert!(!fault.remedy.is_empty(), "{fault:?}");
-        assert!(fault.line.is_some() && fault.column.is_some(), "{fault:?}");
+    for error in &bad(text) {
+        assert!(!error.hint.is_empty(), "{error:?}");
+        assert!(error.line.is_some() && error.column.is_some(), "{error:?}");
     }
 }
 
@@ -92,14 +92,14 @@ fn the_most_similar_key_or_word_is_named() {
         ("balance: round", "weighted_round_robin"),
         ("balance: least", "least_connections"),
     ] {
-        let faults = bad(&rule(text));
-        let remedy = &faults.iter().next().unwrap().remedy;
-        assert!(remedy.contains(&format!("did you mean `{near}`")), "{text}: {remedy}");
+        let errors = bad(&rule(text));
+        let hint = &errors.iter().next().unwrap().hint;
+        assert!(hint.contains(&format!("did you mean `{near}`")), "{text}: {hint}");
     }
-    let faults = bad(&rule("zzz: 1"));
-    assert!(faults.iter().next().unwrap().remedy.contains("valid keys: name, listen"));
-    let faults = bad(&rule("connection_limit: 100"));
-    assert!(faults.iter().next().unwrap().remedy.contains("valid keys: per_client, total"));
+    let errors = bad(&rule("zzz: 1"));
+    assert!(errors.iter().next().unwrap().hint.contains("valid keys: name, listen"));
+    let errors = bad(&rule("connection_limit: 100"));
+    assert!(errors.iter().next().unwrap().hint.contains("valid keys: per_client, total"));
 }
 
 #[test]
@@ -261,14 +261,14 @@ fn keys_allow_public_addresses_and_are_checked_where_they_are_named() {
     let only_owner = std::os::unix::fs::PermissionsExt::from_mode;
     std::fs::set_permissions(&path, only_owner(0o644)).unwrap();
     let loaded = cluster(with).unwrap();
-    assert!(loaded.warnings[0].remedy.contains("chmod 600"), "{:?}", loaded.warnings[0]);
+    assert!(loaded.warnings[0].hint.contains("chmod 600"), "{:?}", loaded.warnings[0]);
     std::fs::set_permissions(&path, only_owner(0o600)).unwrap();
     let loaded = cluster(with).unwrap();
     assert!(loaded.warnings.is_empty());
     let keys = loaded.plan.cluster.unwrap().keys.unwrap();
     assert_eq!((keys.ring.ids(), keys.file), (vec![1], path));
 
-    let warned = |text: &str| cluster(text).unwrap().warnings.remove(0).what;
+    let warned = |text: &str| cluster(text).unwrap().warnings.remove(0).message;
     let past = "keys_file: k, accept_plaintext_until: 2020-01-01T00:00:00Z";
     assert!(warned(past).contains("has passed"), "{}", warned(past));
     let future = "keys_file: k, accept_plaintext_until: 2126-01-01T00:00:00Z";
@@ -318,17 +318,17 @@ fn a_key_without_a_value_counts_as_not_written() {
 
 #[test]
 fn a_syntax_fault_names_its_likely_cause() {
-    for (text, line, remedy) in [
+    for (text, line, hint) in [
         ("rules:\n\t- name: x\n", 2, "spaces instead of the tab"),
         ("rules: [{ listen: “127.0.0.1:80”, backends: [b:1] }]\n", 1, "replace each with `\""),
         ("rules:\n  - listen: *:8080\n", 2, "put quotes around"),
         ("rules:\n  - name: @web\n", 2, "put quotes around"),
         ("rules:\n- a\n b: 3\n", 3, "indentation"),
     ] {
-        let faults = bad(text);
-        let fault = faults.iter().next().unwrap();
-        assert_eq!((faults.len(), fault.line), (1, Some(line)), "{text}: {faults}");
-        assert!(fault.remedy.contains(remedy), "{text}: {faults}");
+        let errors = bad(text);
+        let error = errors.iter().next().unwrap();
+        assert_eq!((errors.len(), error.line), (1, Some(line)), "{text}: {errors}");
+        assert!(error.hint.contains(hint), "{text}: {errors}");
     }
 }
 
