@@ -1,5 +1,6 @@
 //! The summary of a valid configuration, in a few lines for people.
 
+use std::collections::HashSet;
 use std::fmt::Write as _;
 
 use super::Loaded;
@@ -21,7 +22,7 @@ pub fn summary(loaded: &Loaded, file: &str) -> String {
     }
     for rule in &plan.rules {
         let listen: Vec<_> = rule.listen.iter().map(ToString::to_string).collect();
-        let backends = backends(rule).count();
+        let backends = count_distinct(backends(rule));
         let name = &rule.name;
         let _ =
             write!(out, "rule {name}: {} → {}", listen.join(", "), quantity(backends, "backend"));
@@ -52,6 +53,11 @@ pub fn summary(loaded: &Loaded, file: &str) -> String {
 fn backends(rule: &RulePlan) -> impl Iterator<Item = &BackendPlan> {
     let pools = rule.http.iter().flat_map(HttpPlan::pools);
     std::iter::once(&rule.pool).chain(pools).flat_map(|pool| &pool.backends)
+}
+
+/// A backend that several routes share counts once.
+fn count_distinct<'a>(backends: impl Iterator<Item = &'a BackendPlan>) -> usize {
+    backends.map(|backend| &backend.address).collect::<HashSet<_>>().len()
 }
 
 /// Features of a rule beyond its listeners and backends.
@@ -153,16 +159,21 @@ fn authorization_text(authorization: &AuthorizationPlan) -> String {
 }
 
 fn backend_tls(rule: &RulePlan) -> Option<String> {
-    let by_tls: Vec<_> = backends(rule).filter_map(|backend| backend.tls.as_ref()).collect();
-    let unchecked = by_tls.iter().filter(|tls| tls.trust == Trust::Anybody).count();
-    let whom = match (by_tls.len(), backends(rule).count()) {
-        (0, _) => return None,
+    let all = count_distinct(backends(rule));
+    // A shared backend counts as encrypted or verified only if it is on every route.
+    let by_tls = all - count_distinct(backends(rule).filter(|backend| backend.tls.is_none()));
+    let is_unverified = |backend: &&BackendPlan| {
+        backend.tls.as_ref().is_some_and(|tls| tls.trust == Trust::Anybody)
+    };
+    let unchecked = count_distinct(backends(rule).filter(is_unverified));
+    let whom = match (by_tls, all) {
+        (0, _) if unchecked == 0 => return None,
         (some, all) if some == all => "TLS to the backends".to_owned(),
         (some, all) => format!("TLS to {some} of {all} backends"),
     };
     Some(match unchecked {
         0 => whom,
-        some if some == by_tls.len() => format!("{whom}, NOT VERIFIED"),
+        some if some == by_tls => format!("{whom}, NOT VERIFIED"),
         some => format!("{whom}, {some} NOT VERIFIED"),
     })
 }

@@ -444,3 +444,14 @@ fn retries_of_a_rule_hold_for_its_routes_until_they_have_their_own() {
     let of_routes = http.routes.iter().map(|route| route.options.retries.as_deref());
     assert_eq!(of_routes.collect::<Vec<_>>(), [Some(&own), Some(&RetryPlan::default()), None]);
 }
+
+#[test]
+fn summary_counts_a_shared_backend_once() {
+    let loaded = loaded(
+        "backends: [\"b:1\"]\nroutes:\n\
+         - { match: { path: /a }, backends: [\"b:1\", \"b:2\"] }\n\
+         - { match: { path: /b }, backends: [\"b:2\"] }",
+    );
+    let text = summary(&loaded, "lb.yaml");
+    assert!(text.contains("→ 2 backends;"), "{text}");
+}
