@@ -55,6 +55,7 @@ static LIMIT_KEYS: &[Word] = &[
     Name("client"),
     Name("rule"),
     Name("identity"),
+    Name("user"),
     Word::Prefix("header:", "\"header:NAME\"", header_name),
 ];
 
