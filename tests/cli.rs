@@ -352,10 +352,10 @@ fn check_warns_if_backend_tls_needs_a_missing_trust_store() {
     let printed = text(&done.stdout);
     assert!(done.status.success(), "{printed}");
     assert!(
-        printed.contains("rules[0].backend_tls: this machine has no certificate auth"),
+        printed.contains("rules[0].backend_tls: this host has no system CA"),
         "{printed}"
     );
-    assert!(printed.contains("name one in `ca:`"), "{printed}");
+    assert!(printed.contains("set `ca:`"), "{printed}");
     assert!(printed.contains("1 backend; TLS to the backends\n"), "{printed}");
 }
 
@@ -500,7 +500,7 @@ fn generated_certificates_are_usable_and_never_overwritten() {
         run(&format!("check --config {}", file.display()), SocketAddr::from(([127, 0, 0, 1], 1)));
     let printed = text(&check.stdout);
     assert!(
-        printed.contains("TLS ends here (1 certificate, clients must show theirs)"),
+        printed.contains("TLS termination (1 certificate, client certificate required)"),
         "{printed}"
     );
     assert!(printed.contains("0 warnings"), "{printed}");
@@ -627,7 +627,7 @@ fn missing_configuration_suggests_init_which_writes_a_valid_one() {
         "{printed}"
     );
     let (code, printed, _) = run_in("-t", dir.path(), "");
-    assert!(code == Some(0) && printed.contains("lb.yaml is good"), "{printed}");
+    assert!(code == Some(0) && printed.contains("lb.yaml is valid"), "{printed}");
     let (code, _, error) = run_in("init", dir.path(), "");
     assert!(code == Some(1) && error.contains("use `--force` to replace it"), "{error}");
     let (code, _, error) = run_in("init a.yaml --keys b", dir.path(), "");
@@ -725,11 +725,11 @@ fn configuration_from_stdin_resolves_paths_against_the_working_directory() {
 rules: [{ listen: \"127.0.0.1:80\", backends: [\"app:80\"] }]\n";
     for words in ["check -", "check -c -", "-t -c -", "-t -f -"] {
         let (code, printed, error) = run_in(words, dir.path(), good);
-        assert!(code == Some(0) && printed.contains("standard input is good"), "{printed}{error}");
+        assert!(code == Some(0) && printed.contains("standard input is valid"), "{printed}{error}");
     }
     // Like process substitution (`<(…)`) in bash.
     let (code, printed, error) = run_in("check /dev/stdin", dir.path(), good);
-    assert!(code == Some(0) && printed.contains("/dev/stdin is good"), "{printed}{error}");
+    assert!(code == Some(0) && printed.contains("/dev/stdin is valid"), "{printed}{error}");
     let (code, printed, _) = run_in("check -", dir.path(), "rules: 1\n");
     assert!(code == Some(1) && printed.starts_with("standard input:1:8: rules"), "{printed}");
 }

@@ -12,12 +12,12 @@ pub(in crate::config) fn assert_shown_alike(loaded: &Loaded) {
         for revealed in [true, false] {
             let shown = show_with(&loaded.plan, &options, &[], revealed).unwrap().to_yaml();
             let again = parse(&shown, "shown.yaml", &dir)
-                .unwrap_or_else(|faults| panic!("{faults}\nof what is shown:\n{shown}"));
+                .unwrap_or_else(|errors| panic!("{errors}\nof what is shown:\n{shown}"));
             if revealed {
                 assert_eq!(again.plan, loaded.plan, "{shown}");
                 // A default that is written out must not look like a mistake.
-                let known = |text: &str| loaded.warnings.iter().any(|known| known.what == text);
-                let new = again.warnings.iter().find(|warning| !known(&warning.what));
+                let known = |text: &str| loaded.warnings.iter().any(|known| known.message == text);
+                let new = again.warnings.iter().find(|warning| !known(&warning.message));
                 assert!(new.is_none(), "{new:?} of\n{shown}");
             }
         }
@@ -26,7 +26,7 @@ pub(in crate::config) fn assert_shown_alike(loaded: &Loaded) {
 
 fn plan(text: &str) -> Plan {
     parse(text, "lb.yaml", Path::new("/etc/tidegate"))
-        .unwrap_or_else(|faults| panic!("{faults}"))
+        .unwrap_or_else(|errors| panic!("{errors}"))
         .plan
 }
 
@@ -152,7 +152,7 @@ rules:
     };
     let read = |text: &str| {
         let read = parse_in(text, "lb.yaml", Path::new("/etc/tidegate"), &environment);
-        read.unwrap_or_else(|faults| panic!("{faults}\nof\n{text}")).plan
+        read.unwrap_or_else(|errors| panic!("{errors}\nof\n{text}")).plan
     };
     let plan = read(text);
     for changed in [false, true] {
@@ -200,7 +200,7 @@ fn one_rule_is_a_configuration_by_itself() {
     let alone = parse(&yaml, "b.yaml", Path::new("")).unwrap().plan;
     assert_eq!((alone.rules.len(), &*alone.rules[0].name.0), (1, "b"));
     let unknown = show(&plan(text), &options("c"), &[]).unwrap_err();
-    assert_eq!(unknown, "there is no rule `c`; there are: a, b");
+    assert_eq!(unknown, "there is no rule `c`; the rules are: a, b");
 }
 
 #[test]

@@ -2,18 +2,18 @@
 
 use super::ConfigScalar;
 use crate::base::Ratio;
-use crate::config::fault::{Problem, quote};
+use crate::config::error::{Problem, quote};
 
 impl ConfigScalar for Ratio {
     /// `20%`, `20`, or `0`.
     fn parse(text: &str) -> Result<Self, Problem> {
-        let wrong = |what, remedy: &str| Problem::new(format!("{} {what}", quote(text)), remedy);
-        let example = "write a share from 0% to 100%, for example `20%`";
+        let wrong = |message, hint: &str| Problem::new(format!("{} {message}", quote(text)), hint);
+        let example = "write a percentage from 0% to 100%, for example `20%`";
         let number = text.strip_suffix('%').map_or(text, str::trim_end);
         let plain = number.bytes().all(|b| b.is_ascii_digit() || b == b'.');
         let percent = match number.parse::<f32>() {
             Ok(percent) if plain => percent,
-            _ => return Err(wrong("is not a share", example)),
+            _ => return Err(wrong("is not a percentage", example)),
         };
         if !text.ends_with('%') && percent > 0.0 && percent <= 1.0 {
             let share = (percent * 1e5).round() / 1e3;
@@ -21,7 +21,7 @@ impl ConfigScalar for Ratio {
             return Err(wrong("may be a fraction or a percentage", &share));
         }
         if percent > 100.0 {
-            return Err(wrong("is more than a whole", example));
+            return Err(wrong("is more than 100%", example));
         }
         Ok(Ratio::percent(percent))
     }
@@ -45,6 +45,6 @@ mod tests {
         for wrong in ["0.5", "1", "101%", "101", "-1%", "%", "inf%", "NaN%", "1e1%"] {
             assert_eq!(share(wrong), None, "{wrong}");
         }
-        assert_eq!(Ratio::read("0.07").unwrap_err().remedy, "write `7%` or `0.07%`");
+        assert_eq!(Ratio::read("0.07").unwrap_err().hint, "write `7%` or `0.07%`");
     }
 }

@@ -1,7 +1,7 @@
 //! Authentication.
 
 use super::Kind::{AnyOf, Bool, OneOrMore, Section, Text};
-use super::parsers::{any, field_name, realm};
+use super::parsers::{any, header_name, realm};
 use super::tls::BACKEND_TLS;
 use super::{Key, PATH, TIMEOUT, guard, key};
 use crate::config::url::Url;
@@ -13,13 +13,13 @@ static AUTH: &[Key] = &[
     guard("basic", PATH, NOBODY_ASKED),
     key("realm", Text(realm)),
     guard("forward", Text(any::<Url>), NOBODY_ASKED),
-    guard("tls", Section(BACKEND_TLS), "every authority that this machine knows is believed"),
+    guard("tls", Section(BACKEND_TLS), "every system CA is trusted"),
     key("timeout", TIMEOUT),
-    key("backend_headers", OneOrMore(&Text(field_name))),
-    key("client_headers", OneOrMore(&Text(field_name))),
-    key("user_header", Text(field_name)),
+    key("backend_headers", OneOrMore(&Text(header_name))),
+    key("client_headers", OneOrMore(&Text(header_name))),
+    key("user_header", Text(header_name)),
     key("allow_preflight", Bool),
-    guard("hide_credentials", Bool, "backends get the passwords of clients"),
+    guard("hide_credentials", Bool, "backends receive the clients' passwords"),
 ];
 
-const NOBODY_ASKED: &str = "no client is asked who it is";
+const NOBODY_ASKED: &str = "clients are not authenticated";

@@ -21,13 +21,13 @@ pub(super) fn plan(
     let keys = keys(cluster, dir, diagnostics);
     if has_keys(cluster, diagnostics) {
         if cluster.insecure {
-            let what = "gossip is sealed, so this asks for nothing";
-            diagnostics.warn("cluster.insecure", what, "take it out");
+            let message = "has no effect, because gossip is encrypted";
+            diagnostics.warn("cluster.insecure", message, "remove it");
         }
     } else if cluster.insecure {
-        let what = "gossip is plaintext, and this asks for it wherever it goes";
-        let remedy = format!("{SEAL_REMEDY}, or take this out where all addresses are private");
-        diagnostics.warn("cluster.insecure", what, remedy);
+        let message = "allows plaintext gossip on public networks";
+        let hint = format!("{ENCRYPTION_HINT}, or remove this key if all addresses are private");
+        diagnostics.warn("cluster.insecure", message, hint);
     } else {
         require_private("cluster.bind_addr", bind.ip(), diagnostics);
         if cluster.sync_addr.is_some() {
@@ -46,10 +46,11 @@ pub(super) fn plan(
         && advertise.is_ipv6()
         && bind.is_ipv4()
     {
-        let what = format!("bind_addr {bind} is IPv4 and receives nothing from {advertise}");
-        diagnostics.fault(
+        let message =
+            format!("bind_addr {bind} is IPv4, so it cannot receive packets sent to {advertise}");
+        diagnostics.error(
             "cluster.advertise_addr",
-            what,
+            message,
             format!("write an IPv4 address, or `bind_addr: \"[::]:{}\"`", bind.port()),
         );
     }
@@ -75,7 +76,8 @@ pub(super) fn plan(
 }
 
 /// The remedy where gossip is plaintext.
-const SEAL_REMEDY: &str = "seal gossip (`tidegate keys generate` makes a file for `keys_file`)";
+const ENCRYPTION_HINT: &str =
+    "encrypt gossip (`tidegate keys generate` creates a file for `keys_file`)";
 
 /// Whether keys were written; refused ones already have their fault.
 fn has_keys(cluster: &file::Cluster, diagnostics: &Diagnostics<'_>) -> bool {
@@ -91,13 +93,13 @@ fn keys(cluster: &file::Cluster, dir: &Path, diagnostics: &mut Diagnostics<'_>) 
     let ring = match keys_file::read(&read) {
         Ok(ring) => Arc::new(ring),
         Err(error) => {
-            diagnostics.fault("cluster.keys_file", error.to_string(), error.remedy());
+            diagnostics.error("cluster.keys_file", error.to_string(), error.remedy());
             return None;
         }
     };
     if keys_file::open_to_others(&read) {
-        let what = format!("others than its owner may read {}", path.display());
-        diagnostics.warn("cluster.keys_file", what, format!("chmod 600 {}", path.display()));
+        let message = format!("{} is readable by other users", path.display());
+        diagnostics.warn("cluster.keys_file", message, format!("chmod 600 {}", path.display()));
     }
     Some(Keys { file: path, ring })
 }
@@ -106,17 +108,17 @@ fn plaintext_until(cluster: &file::Cluster, diagnostics: &mut Diagnostics<'_>) -
     const FIELD: &str = "cluster.accept_plaintext_until";
     let until = cluster.accept_plaintext_until.as_ref()?.0.0;
     if !has_keys(cluster, diagnostics) {
-        let what = "without `keys_file` the node receives nothing but plaintext";
-        diagnostics.fault(FIELD, what, "add `keys_file`, or take it out");
+        let message = "has no effect without `keys_file`, because all gossip is plaintext";
+        diagnostics.error(FIELD, message, "add `keys_file`, or remove it");
     } else if until <= time::unix_ms() {
         diagnostics.warn(
             FIELD,
-            "that time is over: the node receives nothing from nodes without keys",
-            "take it out",
+            "the time has passed, so gossip from nodes without keys is dropped",
+            "remove it",
         );
     } else {
-        let what = "until then anyone who reaches the gossip port can join";
-        diagnostics.warn(FIELD, what, "take it out when all nodes have keys");
+        let message = "until this time, anyone who can reach the gossip port can join";
+        diagnostics.warn(FIELD, message, "remove it when all nodes have keys");
     }
     Some(until)
 }
@@ -124,11 +126,12 @@ fn plaintext_until(cluster: &file::Cluster, diagnostics: &mut Diagnostics<'_>) -
 /// Plaintext must not cross a public network unless the user asks for it.
 fn require_private(field: &str, ip: IpAddr, diagnostics: &mut Diagnostics<'_>) {
     if is_public(ip) {
-        let what = format!("{ip} is a public address, and gossip without `keys_file` is plaintext");
-        let remedy = format!(
-            "{SEAL_REMEDY}, write a private address, or `insecure: true` if you accept that"
+        let message =
+            format!("{ip} is a public address, and gossip without `keys_file` is plaintext");
+        let hint = format!(
+            "{ENCRYPTION_HINT}, use a private address, or write `insecure: true` to accept the risk"
         );
-        diagnostics.fault(field, what, remedy);
+        diagnostics.error(field, message, hint);
     }
 }
 

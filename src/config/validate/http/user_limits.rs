@@ -49,11 +49,12 @@ fn check_limits(
         match &limit.key {
             LimitKey::User => {
                 // An invalid `auth` section has its own error.
-                let is_invalid = |at: &str| diagnostics.positions.is_refused(&format!("{at}.auth"));
+                let is_invalid =
+                    |at: &str| diagnostics.positions.is_rejected(&format!("{at}.auth"));
                 let mut valid =
                     destinations.iter().filter(|to| !is_invalid(&to.at) && !is_invalid(context.at));
                 if let Some((problem, hint)) = valid.find_map(|to| missing_user(to, to.at != at)) {
-                    diagnostics.fault(&field, problem, hint);
+                    diagnostics.error(&field, problem, hint);
                 }
             }
             LimitKey::Header(name)
