@@ -351,10 +351,7 @@ fn check_warns_if_backend_tls_needs_a_missing_trust_store() {
         check().env("SSL_CERT_FILE", "/nowhere").env_remove("SSL_CERT_DIR").output().unwrap();
     let printed = text(&done.stdout);
     assert!(done.status.success(), "{printed}");
-    assert!(
-        printed.contains("rules[0].backend_tls: this host has no system CA"),
-        "{printed}"
-    );
+    assert!(printed.contains("rules[0].backend_tls: this host has no system CA"), "{printed}");
     assert!(printed.contains("set `ca:`"), "{printed}");
     assert!(printed.contains("1 backend; TLS to the backends\n"), "{printed}");
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::{sleep, timeout};
 
 use crate::cluster::StartupSync;
 
@@ -14,17 +14,21 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Waits until `progress` is complete, or until the timeout for its current stage expires.
 pub(super) async fn wait_for_peers(progress: impl Fn() -> StartupSync) {
-    let started = Instant::now();
-    loop {
-        match progress() {
-            StartupSync::Complete => return,
-            StartupSync::Searching if started.elapsed() >= CONTACT_TIMEOUT => return,
-            StartupSync::Fetching if started.elapsed() >= SYNC_TIMEOUT => {
-                tracing::warn!(timeout = ?SYNC_TIMEOUT, "serving before the cluster state has arrived");
-                return;
-            }
-            StartupSync::Searching | StartupSync::Fetching => sleep(POLL_INTERVAL).await,
+    let complete = async {
+        while !matches!(progress(), StartupSync::Complete) {
+            sleep(POLL_INTERVAL).await;
         }
+    };
+    if timeout(CONTACT_TIMEOUT, complete).await.is_ok() {
+        return;
+    }
+    let fetched = async {
+        while matches!(progress(), StartupSync::Fetching) {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    if timeout(SYNC_TIMEOUT.saturating_sub(CONTACT_TIMEOUT), fetched).await.is_err() {
+        tracing::warn!(timeout = ?SYNC_TIMEOUT, "serving before the cluster state has arrived");
     }
 }
 
@@ -39,9 +43,12 @@ mod tests {
             (StartupSync::Searching, CONTACT_TIMEOUT),
             (StartupSync::Fetching, SYNC_TIMEOUT),
         ] {
-            let started = Instant::now();
-            wait_for_peers(|| stage).await;
-            assert!(started.elapsed().abs_diff(expected) <= 2 * POLL_INTERVAL, "{stage:?}");
+            let margin = 2 * POLL_INTERVAL;
+            let wait = |limit| timeout(limit, wait_for_peers(move || stage));
+            assert!(wait(expected + margin).await.is_ok(), "{stage:?} waits too long");
+            if let Some(early) = expected.checked_sub(margin) {
+                assert!(wait(early).await.is_err(), "{stage:?} returns too early");
+            }
         }
     }
 }

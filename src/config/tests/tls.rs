@@ -549,7 +549,11 @@ fn a_rule_that_could_never_match_is_a_fault() {
             "{ identity: client.?, action: deny }".to_owned(),
         ),
         ("[0]", "CN=client.a", "CN=client.a-deny-127.0.0.1:8081".to_owned()),
-        ("[0]", "no valid identity before its action", "\"client.a -deny-127.0.0.1:8081\"".to_owned()),
+        (
+            "[0]",
+            "no valid identity before its action",
+            "\"client.a -deny-127.0.0.1:8081\"".to_owned(),
+        ),
         ("[0]", "wildcard address", "a-deny-0.0.0.0:8081".to_owned()),
         ("[0].route", "no route for x.test", format!("{{ {who}, route: x.test }}")),
         (
