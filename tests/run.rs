@@ -224,16 +224,16 @@ cluster: {{ bind_addr: \"127.0.0.1:0\" }}
     let _node = Node::start(&file, 256);
     assert!(holds_within(SOON, || serves(listen)), "it does not come up");
     for (words, code, said) in [
-        ("connections --rule web", 0, "no connection\n"),
+        ("connections --rule web", 0, "no connections\n"),
         ("connections --rule wbe", 1, "no node has a rule `wbe`; did you mean `web`?"),
         ("connections --rule wbe --local", 1, "did you mean `web`?"),
         ("connections kill --rule wbe", 1, "did you mean `web`?"),
-        ("limits --clients --rule web", 0, "no client was refused"),
+        ("limits --clients --rule web", 0, "no client was rejected"),
         ("limits --clients --rule wbe", 1, "did you mean `web`?"),
         ("config show --rule wbe", 1, "did you mean `web`?"),
-        ("connections --backend 127.0.0.1:2", 0, "no node has a backend `127.0.0.1:2` now"),
+        ("connections --backend 127.0.0.1:2", 0, "no node currently has a backend `127.0.0.1:2`"),
         ("connections --client 10.0.0.300", 1, "neither an address nor a network"),
-        ("limits --clients --client 10.0.0.300", 2, "neither an address nor a network"),
+        ("limits --clients --client 10.0.0.300", 2, "not a valid IP address or network"),
     ] {
         let mut command = Command::new(env!("CARGO_BIN_EXE_tidegate"));
         command.args(words.split(' ')).env("TIDEGATE_ADMIN", format!("127.0.0.1:{admin}"));
@@ -286,7 +286,7 @@ fn who_follows_the_events_of_a_node_goes_on_when_it_is_killed_and_starts_again()
     assert!(lines.try_recv().is_err(), "each is told once");
     let said = fs::read_to_string(&remarks).unwrap();
     assert_eq!(said.lines().count(), 2, "{said}");
-    assert!(said.contains("waiting until it is back") && said.contains("answers again"), "{said}");
+    assert!(said.contains("is not responding") && said.contains("reconnected"), "{said}");
 }
 
 /// A certificate of its own making for `localhost`, and its key.
@@ -321,10 +321,10 @@ rules: [{{ listen: \"127.0.0.1:{listen}\", backends: [\"{}\"], tls: {{ cert: a.c
     let _node = Node::start(&file, 256);
     assert!(holds_within(SOON, || serves(listen)), "it does not come up");
     let told = |what: &str| status(admin).contains(what);
-    let good = || told("ready ") && !told("are of no use");
+    let good = || told("ready ") && !told("failed to load");
     let [second, its_key] = certificate();
     fs::write(&cert, second).unwrap();
-    let unfit = || told("a.key is not the key of");
+    let unfit = || told("a.key does not match");
     assert!(holds_within(SOON, unfit), "the new certificate was not seen:\n{}", status(admin));
     fs::write(&key, &its_key).unwrap();
     assert!(holds_within(SOON, good), "its key was not seen:\n{}", status(admin));
@@ -411,7 +411,8 @@ rules: [{{ listen: \"127.0.0.1:{listen}\", backends: [\"{}\"], tls: {{ cert: a.c
     let mut node = start_with_last_good(&file);
     assert!(holds_within(SOON, || serves(first)), "the last good one does not run");
     let shown = || status(admin);
-    let told = || shown().contains("THE LAST GOOD ONE") && shown().contains("lb.yaml:1:8: rules");
+    let told =
+        || shown().contains("LAST GOOD CONFIGURATION") && shown().contains("lb.yaml:1:8: rules");
     assert!(holds_within(SOON, told), "{}", shown());
 
     fs::write(&key, "a broken key").unwrap();
@@ -434,7 +435,7 @@ rules: [{{ listen: \"127.0.0.1:{listen}\", backends: [\"{}\"], tls: {{ cert: a.c
     fs::write(&file, text(taken.port())).unwrap();
     let _node = start_with_last_good(&file);
     assert!(holds_within(SOON, || serves(second)), "the last good one does not run");
-    let told = || shown().contains("another program listens there");
+    let told = || shown().contains("another process is listening");
     assert!(holds_within(SOON, told), "{}", shown());
 }
 
@@ -451,7 +452,7 @@ rules: [{{ listen: \"127.0.0.1:{listen}\", backends: [\"127.0.0.1:1\"], health_c
     fs::write(&file, text).unwrap();
     fs::write(&home, "in the way").unwrap();
     let _node = start_with_last_good(&file);
-    let told = || status(admin).contains("NOT KEPT");
+    let told = || status(admin).contains("NOT SAVED");
     assert!(holds_within(SOON, || serves(listen) && told()), "{}", status(admin));
     fs::remove_file(&home).unwrap();
     let kept = || home.join("last-good.json").exists() && !told();
@@ -536,7 +537,7 @@ cluster: {{ bind_addr: \"127.0.0.1:0\" }}
     assert!(taken.status.success(), "{}", String::from_utf8_lossy(&taken.stderr));
     assert!(serves(more), "it did not wait for the outcome");
     let said = String::from_utf8(taken.stdout).unwrap();
-    assert!(said.contains("what changed in cluster waits for a restart"), "{said}");
+    assert!(said.contains("changes to cluster require a restart"), "{said}");
     assert!(said.contains(&format!("last change: rule 127.0.0.1:{more} added\n")), "{said}");
     let again = String::from_utf8(reload(admin).stdout).unwrap();
     assert!(again.contains("nothing has changed\n") && !again.contains("last change"), "{again}");
@@ -566,7 +567,7 @@ rules:
     let _node = Node(command.spawn().unwrap());
     assert!(holds_within(SOON, || serves(listen) && reload(admin).status.success()));
     let said = || fs::read_to_string(&log).unwrap();
-    let once = || said().matches("this host does not have the address now").count() == 1;
+    let once = || said().matches("not assigned to this host yet").count() == 1;
     assert!(holds_within(SOON, once) && said().contains("listen=192.0.2.7:"), "{}", said());
 
     // Whoever is in front hears of it without a token.
@@ -608,9 +609,8 @@ fn a_check_finds_an_access_log_that_no_start_could_open() {
         (done.status.code(), String::from_utf8([done.stdout, done.stderr].concat()).unwrap())
     };
     let logs = dir.path().join("logs");
-    let absent = format!("there is no directory {0}; `mkdir -p {0}` makes it", logs.display());
-    for (log, expected) in
-        [("logs/access.log", &*absent), (".", "is a directory; name a file in it")]
+    let absent = format!("{0} does not exist; create it with `mkdir -p {0}`", logs.display());
+    for (log, expected) in [("logs/access.log", &*absent), (".", "is a directory; specify a file")]
     {
         let (code, told) = said("check", log);
         assert!(code == Some(1) && told.contains(expected), "{told}");
@@ -650,7 +650,7 @@ rules: [{ listen: \"127.0.0.1:8001\", backends: [\"127.0.0.1:1\"] }]
     let (good, said) = check(&["--as", "nobody"]);
     assert!(!good);
     if fs::metadata(&file).unwrap().uid() != 0 {
-        assert!(said.contains("only root can"), "{said}");
+        assert!(said.contains("requires root"), "{said}");
         return;
     }
     assert!(said.contains("token cannot be read: Permission denied"), "{said}");
@@ -678,7 +678,7 @@ fn the_demo_warns_of_nothing_shows_every_backend_and_ends_in_order() {
         demo.arg("demo").stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut demo = Node(demo.spawn().unwrap());
         let guide = BufReader::new(demo.0.stdout.take().unwrap()).lines().map(Result::unwrap);
-        let ask = guide.skip_while(|line| !line.contains("any node answers")).nth(1).unwrap();
+        let ask = guide.skip_while(|line| !line.contains("a request to each node")).nth(1).unwrap();
         let mut answers: Vec<String> =
             ask.split("http://").skip(1).map(|address| answer(address.trim())).collect();
         answers.sort();
@@ -718,7 +718,7 @@ fn the_first_file_runs_at_once_also_from_standard_input() {
     let refused = reload(admin);
     assert_eq!(refused.status.code(), Some(1));
     let said = String::from_utf8(refused.stderr).unwrap();
-    assert!(said.contains("nothing to read again"), "{said}");
+    assert!(said.contains("cannot reload a configuration"), "{said}");
     node.told("-HUP");
     // Signals are taken in order: whoever is told afterwards finds what came of it.
     let good = || !status(admin).contains("config file") && status(admin).contains("ready");
@@ -766,7 +766,7 @@ fn a_service_manager_learns_how_the_node_is_and_that_it_lives() {
     node.told("-HUP");
     manager.hears("RELOADING=1");
     let told = manager.hears("READY=1");
-    assert!(told.contains("refused: ") && told.contains("lb.yaml:1:8"), "{told}");
+    assert!(told.contains("rejected: ") && told.contains("lb.yaml:1:8"), "{told}");
     manager.hears("WATCHDOG=1");
 
     let _client = TcpStream::connect(("127.0.0.1", listen)).unwrap();

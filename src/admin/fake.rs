@@ -1,32 +1,28 @@
-//! A fake node: the values that the tests of this module show.
+//! A fake node with fixed values, for the tests of this module.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde_json::value::RawValue;
 use tokio::sync::watch;
 
 use super::api_types::{
-    Backend, BackendOverride, Backends, Ban, Bans, CertificateStatus, Circuit, ConfigStatus, Event,
-    Events, FromNodes, GossipStatus, Limit, Limits, Member, Members, NodeAnswer, NodeMissing,
-    Opinion, PeerLink, PeerLinks, Rule, Rules, Status, TicketStatus,
+    Backend, BackendOverride, Backends, Ban, Bans, CertificateStatus, CheckResult, Circuit,
+    ConfigStatus, Event, Events, FromNodes, GossipStatus, Limit, Limits, Member, Members,
+    NodeAnswer, NodeMissing, PeerLink, PeerLinks, Rule, Rules, Status, TicketStatus,
 };
 use super::commands::{Command, CommandError};
 use super::connections::AboutConnections;
 use super::event_query::EventQuery;
 use super::limited_clients::{ClientFilter, LimitedClient, LimitedClients};
-use super::node_api::{Metrics, NodeApi, RuleMetrics, Waiting};
+use super::node_api::{ApiFuture, NodeApi};
 use super::overview::{Overview, Plots};
 use super::shown_config::{ConfigQuery, ShownConfig};
 use super::views::View;
-use crate::cluster::ClusterMetrics;
-use crate::cluster::limits::requests::RequestCounts;
-use crate::cluster::metrics::{PermitMetrics, PushPullMetrics};
+use crate::base::metrics::Sink;
 use crate::net::tls::Certificate;
-use crate::proxy::PhaseHistogram;
 
 /// A [`NodeApi`] that returns the values of its fields.
 #[derive(Default)]
@@ -39,7 +35,6 @@ pub(crate) struct FakeNode {
     pub(crate) rules: Rules,
     pub(crate) backends: Backends,
     pub(crate) limits: Limits,
-    pub(crate) metrics: Metrics,
     pub(crate) not_ready: Vec<String>,
     pub(crate) left: AtomicU64,
     pub(crate) bans: Bans,
@@ -49,7 +44,7 @@ pub(crate) struct FakeNode {
 }
 
 impl FakeNode {
-    /// A node of three, one of them failed, with a rule, two backends and a limit.
+    /// One node of a three-node cluster with one failed member, a rule, two backends and a limit.
     pub(crate) fn busy() -> Self {
         FakeNode {
             status: Status {
@@ -152,58 +147,6 @@ impl FakeNode {
                     shared: false,
                 }],
             },
-            metrics: Metrics {
-                rules: vec![RuleMetrics {
-                    rule: "web".into(),
-                    phases: vec![PhaseHistogram {
-                        phase: "connect",
-                        bounds: &[0.000_1, 0.001, 0.01],
-                        counts: vec![1, 2, 2, 1],
-                        sum: 0.5,
-                    }],
-                    request_phases: Vec::new(),
-                    route_times: Vec::new(),
-                    backend_times: Vec::new(),
-                    retries: vec![("ok", 4), ("failed", 1), ("no_budget", 0)],
-                    queued: 1,
-                    tracked_clients: 3,
-                }],
-                reloads: (2, 1),
-                last_good_writes: (0, 0),
-                config_loaded_at: 1.7e9,
-                accept_pauses: vec![("emfile", 3)],
-                access_log_dropped: 5,
-                overrides: vec![("ban", 2), ("drain", 1), ("backend", 0)],
-                overrides_refused: 0,
-                cluster: Some(ClusterMetrics {
-                    sent: vec![("swim", 40, 4_000), ("counters", 12, 9_000)],
-                    received: vec![("swim", 39, 3_900)],
-                    dropped: vec![("version", 2)],
-                    owned_rows: 12,
-                    owned_keys: 6,
-                    owner_failovers: 1,
-                    reports: 400,
-                    reports_resent: 2,
-                    owner_rtt: Duration::from_micros(800),
-                    probe_rtt: Duration::from_micros(250),
-                    drifted: 1,
-                    silent_ms: 100,
-                    state_writes: (3, 1),
-                    push_pulls: PushPullMetrics { called: 2, unanswered: 1, ..Default::default() },
-                    requests: RequestCounts { asked: 6, granted: 4, refused: 2, unanswered: 0 },
-                    permits: PermitMetrics {
-                        claimed: 3,
-                        booked: 5,
-                        split: 2,
-                        lent: 11,
-                        ..Default::default()
-                    },
-                    ..Default::default()
-                }),
-                permits_held: 9,
-                permits_used: 7,
-                permits_unasked: 1,
-            },
             not_ready: vec![],
             left: AtomicU64::new(0),
             bans: Bans {
@@ -290,8 +233,8 @@ fn backend(ip: &str, state: &str, active: u64, connect_failures: u64) -> Backend
     }
 }
 
-fn opinion(verdict: &str, since_s: f64) -> Opinion {
-    Opinion { verdict: verdict.into(), since_s, streak: 9, latency_ms: Some(0.7), seq: 1 }
+fn opinion(verdict: &str, since_s: f64) -> CheckResult {
+    CheckResult { verdict: verdict.into(), since_s, streak: 9, latency_ms: Some(0.7), seq: 1 }
 }
 
 impl NodeApi for FakeNode {
@@ -319,7 +262,7 @@ impl NodeApi for FakeNode {
         self.bans.clone()
     }
 
-    fn limited_clients(&self, filter: ClientFilter) -> Waiting<'_, LimitedClients> {
+    fn limited_clients(&self, filter: ClientFilter) -> ApiFuture<'_, LimitedClients> {
         let client = LimitedClient { client: format!("{filter:?}"), ..LimitedClient::default() };
         let shown = LimitedClients { clients: vec![client], ..LimitedClients::default() };
         Box::pin(async { shown })
@@ -334,7 +277,7 @@ impl NodeApi for FakeNode {
         }
     }
 
-    fn view_of_all(&self, view: View) -> Waiting<'_, FromNodes<Box<RawValue>>> {
+    fn view_of_all(&self, view: View) -> ApiFuture<'_, FromNodes<Box<RawValue>>> {
         Box::pin(async move {
             let answer = self.view(view).unwrap();
             let missing = NodeMissing { node: "n2".into(), why: "is asleep".into() };
@@ -343,12 +286,12 @@ impl NodeApi for FakeNode {
         })
     }
 
-    fn peer_links(&self) -> Waiting<'_, PeerLinks> {
+    fn peer_links(&self) -> ApiFuture<'_, PeerLinks> {
         let link = PeerLink { node: "n2".into(), asked: true, ..PeerLink::default() };
         Box::pin(std::future::ready(PeerLinks { peers: vec![link], absent: Vec::new() }))
     }
 
-    fn events<'a>(&'a self, query: &'a EventQuery) -> Waiting<'a, Result<Events, String>> {
+    fn events<'a>(&'a self, query: &'a EventQuery) -> ApiFuture<'a, Result<Events, String>> {
         Box::pin(async move {
             match query.after.as_deref() {
                 None => Ok(Events { next: "1".into(), ..self.events.clone() }),
@@ -364,7 +307,7 @@ impl NodeApi for FakeNode {
         receiver
     }
 
-    fn overview_plots(&self) -> Waiting<'_, Plots> {
+    fn overview_plots(&self) -> ApiFuture<'_, Plots> {
         Box::pin(async { Plots::new() })
     }
 
@@ -375,13 +318,13 @@ impl NodeApi for FakeNode {
     fn about_connections(
         &self,
         asked: AboutConnections,
-        everywhere: bool,
-    ) -> Waiting<'_, Result<Box<RawValue>, CommandError>> {
-        let answer = serde_json::json!({ "asked": asked, "everywhere": everywhere });
+        all_nodes: bool,
+    ) -> ApiFuture<'_, Result<Box<RawValue>, CommandError>> {
+        let answer = serde_json::json!({ "asked": asked, "everywhere": all_nodes });
         Box::pin(async move { Ok(serde_json::value::to_raw_value(&answer).unwrap()) })
     }
 
-    fn run_command(&self, command: Command) -> Waiting<'_, Result<String, CommandError>> {
+    fn run_command(&self, command: Command) -> ApiFuture<'_, Result<String, CommandError>> {
         let done = match &self.command_error {
             Some(error) => Err(error.clone()),
             None => {
@@ -392,8 +335,8 @@ impl NodeApi for FakeNode {
         Box::pin(async { done })
     }
 
-    fn metrics(&self) -> Metrics {
-        self.metrics.clone()
+    fn collect(&self, out: &mut dyn Sink) {
+        out.flag("tidegate_ready", "1 if the node is ready.", &[], self.ready().is_ok());
     }
 
     fn ready(&self) -> Result<(), Vec<String>> {

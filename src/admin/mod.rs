@@ -1,9 +1,8 @@
-//! Admin: the HTTP API of a node, its metrics, and the client that the commands use.
+//! The HTTP API of a node, its metrics and dashboard, and the client that the CLI uses.
 //!
-//! A request passes through [`server`], which accepts and bounds the connection, [`guard`], which
-//! authorizes it, and [`routes`], which answers it from the [`NodeApi`] that the node implements.
-//! The commands use [`client`] to call a running node and [`tables`] to print its response for
-//! people.
+//! A request passes through [`server`], which accepts the connection and enforces its limits,
+//! [`guard`], which authorizes it, and [`routes`], which responds using the node's [`NodeApi`]. The
+//! CLI calls a running node with [`client`] and formats the response with [`tables`].
 
 pub mod api_types;
 mod assets;
@@ -12,7 +11,6 @@ pub mod commands;
 pub mod connections;
 pub mod event_query;
 mod event_stream;
-pub mod families;
 pub mod guard;
 pub mod humanize;
 pub mod limited_clients;
@@ -35,6 +33,6 @@ mod fake;
 
 pub use client::{Client, ClientError, Target, TargetError};
 pub use guard::Guard;
-pub use node_api::{Metrics, NodeApi};
+pub use node_api::NodeApi;
 pub use server::{ServerPlan, serve, serve_readiness};
 pub use views::View;

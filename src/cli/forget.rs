@@ -1,12 +1,12 @@
 //! `tidegate forget`: removes a node that is gone from the member list.
 
+use crate::admin::commands::CommandKind;
 use clap::Args;
 use serde_json::json;
-use tidegate::admin::commands::CommandKind;
 
-use super::console::Fault;
+use super::admin_api::NodeArgs;
+use super::console::CliError;
 use super::overrides::run_command;
-use super::running::NodeArgs;
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct ForgetArgs {
@@ -17,6 +17,6 @@ pub(super) struct ForgetArgs {
     node: NodeArgs,
 }
 
-pub(super) fn forget(args: &ForgetArgs) -> Result<(), Fault> {
+pub(super) fn forget(args: &ForgetArgs) -> Result<(), CliError> {
     run_command(&args.node, CommandKind::Forget, &json!({ "node": args.member }))
 }

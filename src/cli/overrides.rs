@@ -1,27 +1,27 @@
-//! Commands to the whole cluster: bans, drains, backends.
+//! Commands that set cluster-wide overrides: bans, drains and backend changes.
 
 use std::io::{self, IsTerminal};
 
+use crate::admin::client::ClientError;
+use crate::admin::commands::CommandKind;
+use crate::base::text::masked_lines;
 use clap::{Args, Subcommand};
 use serde_json::json;
-use tidegate::admin::client::ClientError;
-use tidegate::admin::commands::CommandKind;
-use tidegate::base::text::masked_lines;
 
-use super::console::{Fault, block_on, confirmed, failed, print};
-use super::running::{NodeArgs, client};
+use super::admin_api::{NodeArgs, client};
+use super::console::{CliError, block_on, confirmed, failed, print};
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct BanArgs {
-    /// An address or a network: 203.0.113.7, 203.0.113.0/24
+    /// Ban this IP address or network, for example 203.0.113.7 or 203.0.113.0/24
     client: String,
-    /// For how long, for example 10m [default: until it is lifted]
+    /// Remove the ban automatically after this time, for example 10m [default: never]
     #[arg(long = "for", value_name = "TIME", allow_hyphen_values = true)]
     length: Option<String>,
-    /// End its live connections as well
+    /// Also close the client's open connections
     #[arg(long)]
     cut: bool,
-    /// Yes, a network as wide as this one
+    /// Allow banning a network wider than /8 (IPv4) or /16 (IPv6)
     #[arg(long)]
     wide: bool,
     #[command(flatten)]
@@ -30,7 +30,7 @@ pub(super) struct BanArgs {
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct UnbanArgs {
-    /// An address or a network, as it was banned
+    /// Unban this IP address or network, exactly as it was banned
     client: String,
     #[command(flatten)]
     node: NodeArgs,
@@ -38,7 +38,7 @@ pub(super) struct UnbanArgs {
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct CutDrainArgs {
-    /// Close its live connections as well, on every node
+    /// Also close the backend's open connections on every node
     #[arg(long)]
     cut: bool,
     #[command(flatten)]
@@ -47,7 +47,7 @@ pub(super) struct CutDrainArgs {
 
 #[derive(Args, Clone, Debug)]
 struct DrainArgs {
-    /// Even if no other backend can be used, so that clients are refused
+    /// Proceed even if this is the last available backend, so that clients will be rejected
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -56,13 +56,13 @@ struct DrainArgs {
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct BackendSelectorArgs {
-    /// As configured, or an address of a name: 10.0.0.7:8081
+    /// Select the backend by its configured name or a resolved address, for example 10.0.0.7:8081
     backend: String,
-    /// The rule [default: every rule that has the backend]
+    /// Apply only to this rule [default: every rule that has the backend]
     #[arg(long)]
     rule: Option<String>,
-    /// The route, or NAME#2 for its second group; '' for the rule's own backends [default: the rule and all
-    /// its routes]
+    /// Apply only to this route. Use NAME#2 for the route's second group, or '' for the rule's own
+    /// backends [default: the rule and all its routes]
     #[arg(long, value_name = "NAME")]
     route: Option<String>,
     #[command(flatten)]
@@ -71,54 +71,56 @@ pub(super) struct BackendSelectorArgs {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum BackendCommand {
-    /// One more backend, checked like any other before it is used
+    /// Add a backend. It is health-checked before it receives traffic
     Add {
-        /// Where it is: 10.0.0.9:8081, or a name
+        /// Add the backend at this host and port, for example 10.0.0.9:8081
         backend: String,
-        /// Its share of the traffic
+        /// Set the backend's relative share of traffic [default: 1, or its configured weight]
         #[arg(long, value_parser = weight)]
         weight: Option<u32>,
-        /// The rule; need not be said when there is only one
+        /// Add the backend to this rule. Optional if there is only one rule
         #[arg(long)]
         rule: Option<String>,
-        /// The route, or NAME#2 for its second group [default: the rule's own backends]
+        /// Add the backend to this route. Use NAME#2 for the route's second group [default: the
+        /// rule's own backends]
         #[arg(long, value_name = "NAME")]
         route: Option<String>,
         #[command(flatten)]
         node: NodeArgs,
     },
-    /// One less; its live connections go on
+    /// Remove a backend without closing its open connections
     Remove {
-        /// As configured or added
+        /// Select the backend by the address it was configured or added with
         backend: String,
-        /// The rule; need not be said when only one has it
+        /// Apply to this rule. Optional if only one rule has the backend
         #[arg(long)]
         rule: Option<String>,
-        /// The route, or NAME#2 for its second group; '' for the rule's own backends [default: the
-        /// rule and all its routes]
+        /// Apply only to this route. Use NAME#2 for the route's second group, or '' for the rule's
+        /// own backends [default: the rule and all its routes]
         #[arg(long, value_name = "NAME")]
         route: Option<String>,
-        /// Even if no other backend can be used, so that clients are refused
+        /// Proceed even if this is the last available backend, so that clients will be rejected
         #[arg(long)]
         force: bool,
         #[command(flatten)]
         node: NodeArgs,
     },
-    /// Another share of the traffic; 0 takes none
+    /// Change a backend's weight
     Weight {
-        /// As configured or added
+        /// Select the backend by the address it was configured or added with
         backend: String,
-        /// Its share
+        /// Set this relative share of traffic; 0 sends the backend no new traffic
         #[arg(value_parser = weight)]
         weight: u32,
-        /// The rule; need not be said when only one has it
+        /// Apply to this rule. Optional if only one rule has the backend
         #[arg(long)]
         rule: Option<String>,
-        /// The route, or NAME#2 for its second group; '' for the rule's own backends [default: the
-        /// rule and all its routes]
+        /// Apply only to this route. Use NAME#2 for the route's second group, or '' for the rule's
+        /// own backends [default: the rule and all its routes]
         #[arg(long, value_name = "NAME")]
         route: Option<String>,
-        /// 0 even if no other backend can be used, so that clients are refused
+        /// Allow weight 0 even if this is the last available backend, so that clients will be
+        /// rejected
         #[arg(long)]
         force: bool,
         #[command(flatten)]
@@ -127,104 +129,112 @@ pub(super) enum BackendCommand {
 }
 
 fn weight(text: &str) -> Result<u32, &'static str> {
-    text.parse().map_err(|_| "a weight is a whole number from 0 to 65535")
+    text.parse().map_err(|_| "expected an integer from 0 to 65535")
 }
 
-pub(super) fn ban(args: &BanArgs) -> Result<(), Fault> {
+pub(super) fn ban(args: &BanArgs) -> Result<(), CliError> {
     let BanArgs { client, length, cut, wide, node } = args;
     let body = json!({ "client": client, "for": length, "cut": cut, "wide": wide });
     run_command(node, CommandKind::Ban, &body)
 }
 
-pub(super) fn unban(args: &UnbanArgs) -> Result<(), Fault> {
+pub(super) fn unban(args: &UnbanArgs) -> Result<(), CliError> {
     run_command(&args.node, CommandKind::Unban, &json!({ "client": args.client }))
 }
 
-pub(super) fn drain(args: &CutDrainArgs) -> Result<(), Fault> {
+pub(super) fn drain(args: &CutDrainArgs) -> Result<(), CliError> {
     let CutDrainArgs { cut, drain: DrainArgs { what, force } } = args;
     let BackendSelectorArgs { backend, rule, route, node } = what;
-    let mut body = about(backend, rule, route);
-    // Nodes of version 0.1.0 refuse the field.
+    let mut body = selector_body(backend, rule, route);
+    // Nodes of version 0.1.0 reject this field.
     if *cut {
         body["cut"] = json!(true);
     }
-    take_out(node, CommandKind::Drain, body, *force)
+    remove_from_service(node, CommandKind::Drain, body, *force)
 }
 
-pub(super) fn undrain(args: &BackendSelectorArgs) -> Result<(), Fault> {
+pub(super) fn undrain(args: &BackendSelectorArgs) -> Result<(), CliError> {
     let BackendSelectorArgs { backend, rule, route, node } = args;
-    run_command(node, CommandKind::Undrain, &about(backend, rule, route))
+    run_command(node, CommandKind::Undrain, &selector_body(backend, rule, route))
 }
 
-/// Takes a backend out of use. Before that leaves clients without any, it asks, or where nobody can
-/// answer wants `--force`.
-fn take_out(
+/// Takes a backend out of service. If it is the last available one, prompts for confirmation, or
+/// requires `--force` when there is no terminal.
+fn remove_from_service(
     node: &NodeArgs,
     kind: CommandKind,
     mut body: serde_json::Value,
     force: bool,
-) -> Result<(), Fault> {
+) -> Result<(), CliError> {
     if force {
         return run_command(node, kind, &body);
     }
     body["keep_last"] = json!(true);
     let last_of = match block_on(client(node)?.run_command(kind, &body))? {
         Err(ClientError::LastUsable(_, last_of)) => last_of.join(", "),
-        done => return print_answer(&done.map_err(failed)?),
+        done => return print_result(&done.map_err(failed)?),
     };
     let backend = body["backend"].as_str().unwrap_or_default();
     let what = format!(
-        "{backend} is the last backend of {last_of} that can be used: without it, clients are refused"
+        "{backend} is the last available backend of {last_of}: without it, clients will be \
+         rejected"
     );
     if !(io::stdin().is_terminal() && io::stderr().is_terminal()) {
-        return Err(Fault::Failed(format!("{what}; add `--force` if that is meant")));
+        return Err(CliError::Failed(format!("{what}; add `--force` to proceed")));
     }
     if !confirmed(&what).map_err(failed)? {
-        return Err(Fault::Failed("nothing was changed".to_owned()));
+        return Err(CliError::Failed("nothing was changed".to_owned()));
     }
     body["keep_last"] = json!(false);
     run_command(node, kind, &body)
 }
 
-pub(super) fn change_backend(command: &BackendCommand) -> Result<(), Fault> {
+pub(super) fn change_backend(command: &BackendCommand) -> Result<(), CliError> {
     match command {
         BackendCommand::Add { backend, weight, rule, route, node } => {
-            let mut body = about(backend, rule, route);
+            let mut body = selector_body(backend, rule, route);
             body["weight"] = json!(weight);
             run_command(node, CommandKind::Add, &body)
         }
-        BackendCommand::Remove { backend, rule, route, force, node } => {
-            take_out(node, CommandKind::Remove, about(backend, rule, route), *force)
-        }
+        BackendCommand::Remove { backend, rule, route, force, node } => remove_from_service(
+            node,
+            CommandKind::Remove,
+            selector_body(backend, rule, route),
+            *force,
+        ),
         BackendCommand::Weight { backend, weight, rule, route, force, node } => {
-            let mut body = about(backend, rule, route);
+            let mut body = selector_body(backend, rule, route);
             body["weight"] = json!(weight);
-            take_out(node, CommandKind::SetWeight, body, *force || *weight > 0)
+            remove_from_service(node, CommandKind::SetWeight, body, *force || *weight > 0)
         }
     }
 }
 
-/// What a command says of the backend that it is about.
-fn about(backend: &str, rule: &Option<String>, route: &Option<String>) -> serde_json::Value {
+/// Builds the request body fields that select a backend.
+fn selector_body(
+    backend: &str,
+    rule: &Option<String>,
+    route: &Option<String>,
+) -> serde_json::Value {
     let mut body = json!({ "backend": backend, "rule": rule });
-    // Nodes that know no routes refuse the field.
+    // Nodes without route support reject this field.
     if let Some(route) = route {
         body["route"] = json!(route);
     }
     body
 }
 
-/// Has the node carry out a command on every node, and prints the result.
+/// Sends a cluster-wide command to the node and prints the result.
 pub(super) fn run_command(
     node: &NodeArgs,
     kind: CommandKind,
     body: &serde_json::Value,
-) -> Result<(), Fault> {
+) -> Result<(), CliError> {
     let client = client(node)?;
-    print_answer(&block_on(client.run_command(kind, body))?.map_err(failed)?)
+    print_result(&block_on(client.run_command(kind, body))?.map_err(failed)?)
 }
 
-/// It has names of rules, nodes and backends.
-fn print_answer(done: &str) -> Result<(), Fault> {
+/// Masks control characters, because the text contains rule, node and backend names.
+fn print_result(done: &str) -> Result<(), CliError> {
     print(&format!("{}\n", masked_lines(done)))
 }

@@ -18,6 +18,7 @@ mod anti_entropy;
 mod bandwidth;
 pub mod calls;
 mod circuits;
+mod collect;
 mod deps;
 pub mod handle;
 mod interfaces;

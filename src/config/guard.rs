@@ -1,7 +1,7 @@
 //! Keys that protect something and have no value: a fault, because the user would get less
 //! protection than the file suggests.
 
-use super::fault::Problem;
+use super::error::Problem;
 use super::scalars::{boolean, is_word};
 use super::schema::{Key, Kind, Presence};
 use super::yaml::{SpannedNode, Value};
@@ -22,14 +22,16 @@ pub(super) fn empty_guard(
     if closed || !is_empty_value(kind, value) {
         return None;
     }
-    let remedy = match kind {
-        Kind::AnyOf(keys, _) => format!("write `{}` in it", keys.join("` or `")),
-        Kind::List(_) | Kind::NonEmptyList(_) | Kind::OneOrMore(_) => "list something".to_owned(),
-        Kind::Section(_) => "write its keys".to_owned(),
-        _ => "write its value".to_owned(),
+    let hint = match kind {
+        Kind::AnyOf(keys, _) => format!("add `{}`", keys.join("` or `")),
+        Kind::List(_) | Kind::NonEmptyList(_) | Kind::OneOrMore(_) => {
+            "add at least one item".to_owned()
+        }
+        Kind::Section(_) => "add its keys".to_owned(),
+        _ => "add a value".to_owned(),
     };
-    let what = format!("says nothing, and without it {}", guard.without);
-    Some(Problem::new(what, format!("{remedy}, or take it out if that is meant")))
+    let message = format!("is empty, and without it {}", guard.without);
+    Some(Problem::new(message, format!("{hint}, or remove the key if that is intended")))
 }
 
 fn is_empty_value(kind: &Kind, value: &SpannedNode) -> bool {

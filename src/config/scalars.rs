@@ -8,11 +8,11 @@ mod ratio;
 mod size;
 mod time;
 
-use super::fault::Problem;
+use super::error::Problem;
 
 pub(super) use self::address::BackendAddress;
 pub(super) use self::escape::unescape;
-pub(super) use self::http::{RepeatedMethod, RetryCause, Statuses};
+pub(super) use self::http::{RetryCause, RetryMethod, Statuses};
 pub(super) use self::size::Size;
 pub(super) use self::time::{Timestamp, duration_within};
 
@@ -27,8 +27,9 @@ pub(super) trait ConfigScalar: Sized {
         Self::parse(text).map_err(|problem| {
             match text.starts_with(['“', '”', '„', '‘', '’', '«']) {
                 true => {
-                    let what = "this stands in typographic quotes, which are letters to YAML";
-                    Problem::new(what, "write `\"` in place of each")
+                    let message = "the value is in typographic quotes, which YAML treats as \
+                                ordinary characters";
+                    Problem::new(message, "replace each with `\"`")
                 }
                 false => problem,
             }

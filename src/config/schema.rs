@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 
-use super::fault::Problem;
+use super::error::Problem;
 use super::scalars::{BackendAddress, Statuses, Timestamp};
 use crate::base::Endpoint;
 
@@ -95,7 +95,7 @@ pub(super) enum Kind {
 
 /// A word that may be written.
 pub(super) enum Word {
-    Now(&'static str),
+    Name(&'static str),
     /// Another balancer's word for the second one.
     Alias(&'static str, &'static str),
     /// Every word that begins with the first and goes on with a text that the function accepts; the
@@ -106,7 +106,7 @@ pub(super) enum Word {
 use Kind::{
     AnyOf, Bool, Disabled, Int, List, OneOrMore, Ratio, Section, Shorthand, Text, Verbatim, Words,
 };
-use Word::{Alias, Now};
+use Word::{Alias, Name};
 use auth::AUTH_KEY;
 use http::{
     COMPRESSION_KEY, ERROR_PAGES, HTTP, REQUEST_HEADERS_KEY, RESPONSE_HEADERS_KEY, RETRIES_KEY,
@@ -178,16 +178,16 @@ pub(super) static FILE: &[Key] = &[
 ];
 
 static LOG: &[Key] =
-    &[key("level", Text(log_level)), key("format", Words(&[Now("text"), Now("json")]))];
+    &[key("level", Text(log_level)), key("format", Words(&[Name("text"), Name("json")]))];
 
 static ACCESS_LOG: &[Key] =
-    &[key("output", PATH), key("format", Words(&[Now("json"), Now("text"), Now("combined")]))];
+    &[key("output", PATH), key("format", Words(&[Name("json"), Name("text"), Name("combined")]))];
 
 static ADMIN: &[Key] = &[
     key("listen", Text(any::<SocketAddr>)),
-    guard("token_file", PATH, "whoever reaches the admin listener may do everything"),
+    guard("token_file", PATH, "anyone who can reach the admin listener has full access"),
     key("health_endpoint", Text(any::<SocketAddr>)),
-    guard("tls", Section(ADMIN_TLS), "the token travels in plaintext"),
+    guard("tls", Section(ADMIN_TLS), "the token is sent in plaintext"),
     key("trusted_origins", List(&Text(origin))),
 ];
 
@@ -210,7 +210,7 @@ static KEEPALIVE: &[Key] = &[
 static RULE: &[Key] = &[
     key("name", NAME),
     required("listen", OneOrMore(&Text(any::<SocketAddr>))),
-    key("protocol", Words(&[Now("tcp"), Now("http")])),
+    key("protocol", Words(&[Name("tcp"), Name("http")])),
     key("balance", BALANCE),
     Key { name: "backends", presence: Presence::Listed(BACKENDS, "routes") },
     key("health_check", Section(HEALTH_CHECK)),
@@ -251,12 +251,12 @@ static RULE: &[Key] = &[
 
 // What a route may have as well.
 const BALANCE: Kind = Words(&[
-    Now("weighted_round_robin"),
-    Now("least_connections"),
-    Now("power_of_two"),
-    Now("consistent_hash"),
-    Now("random"),
-    Now("peak_ewma"),
+    Name("weighted_round_robin"),
+    Name("least_connections"),
+    Name("power_of_two"),
+    Name("consistent_hash"),
+    Name("random"),
+    Name("peak_ewma"),
     Alias("round_robin", "weighted_round_robin"),
     Alias("roundrobin", "weighted_round_robin"),
     Alias("least_conn", "least_connections"),
@@ -282,19 +282,19 @@ const BACKENDS: Kind = List(&Shorthand(BACKEND));
 const BACKEND_LIMIT_KEY: Key = guard(
     "backend_connection_limit",
     Shorthand(BACKEND_CONNECTION_LIMIT),
-    "no backend has a limit",
+    "backends have no connection limit",
 );
 const CIRCUIT_BREAKER_KEY: Key = guard(
     "circuit_breaker",
     Section(CIRCUIT_BREAKER),
-    "a backend that answers with errors keeps its share of the requests",
+    "a backend that returns errors keeps receiving requests",
 );
 const BACKEND_TLS_KEY: Key =
-    guard("backend_tls", Section(BACKEND_TLS), "backends are spoken to in plaintext");
+    guard("backend_tls", Section(BACKEND_TLS), "connections to backends are not encrypted");
 const AUTHORIZATION_KEY: Key = guard(
     "authorization",
     AnyOf(&["default", "rules"], AUTHORIZATION),
-    "everybody may use every backend",
+    "every client can use every backend",
 );
 
 static BACKEND: &[Key] = &[
@@ -303,7 +303,7 @@ static BACKEND: &[Key] = &[
     key("backup", Bool),
     guard("max_connections", COUNT, "this backend has no limit of its own"),
     key("server_name", Text(tls_name)),
-    guard("tls", Section(BACKEND_TLS), "this backend is spoken to as the rule's others are"),
+    guard("tls", Section(BACKEND_TLS), "this backend uses the rule's `backend_tls` setting"),
     later("zone"),
 ];
 
@@ -318,7 +318,7 @@ static HEALTH_CHECK: &[Key] = &[
     key("host", Text(host)),
     key("expect_status", OneOrMore(&Text(any::<Statuses>))),
     key("expect_body", NON_EMPTY),
-    key("on_down", Words(&[Now("keep"), Now("reset")])),
+    key("on_down", Words(&[Name("keep"), Name("reset")])),
     key("send", Verbatim(escaped)),
     key("expect", Verbatim(escaped)),
     key("user", Verbatim(account_name)),
@@ -328,13 +328,13 @@ static HEALTH_CHECK: &[Key] = &[
 ];
 
 const CHECK_TYPES: &[Word] = &[
-    Now("tcp"),
-    Now("http"),
-    Now("grpc"),
-    Now("mysql"),
-    Now("postgresql"),
-    Now("redis"),
-    Now("none"),
+    Name("tcp"),
+    Name("http"),
+    Name("grpc"),
+    Name("mysql"),
+    Name("postgresql"),
+    Name("redis"),
+    Name("none"),
     Alias("mariadb", "mysql"),
     Alias("postgres", "postgresql"),
     Alias("pgsql", "postgresql"),
@@ -346,18 +346,18 @@ static OUTLIER: &[Key] =
 static CIRCUIT_BREAKER: &[Key] = &[
     key("failures", COUNT_OR_NONE),
     key("open_for", TIMEOUT),
-    guard("max_requests", COUNT, "any number of requests may be under way at once"),
+    guard("max_requests", COUNT, "concurrent requests are not limited"),
     key("error_rate", Ratio),
     key("min_requests", COUNT),
     key("max_latency", TIMEOUT),
 ];
 
 static BACKEND_CONNECTION_LIMIT: &[Key] =
-    &[required("limit", COUNT), SCOPE, guard("adaptive", Bool, "the limit stays where it is")];
+    &[required("limit", COUNT), SCOPE, guard("adaptive", Bool, "the limit is fixed")];
 
 /// The scope of connection caps and of bandwidth.
 const SCOPE: Key =
-    guard("scope", Words(&[Now("node"), Now("cluster")]), "each node counts for itself alone");
+    guard("scope", Words(&[Name("node"), Name("cluster")]), "the limit applies per node");
 
 /// Of a limit on backends, and of one on the requests of a route.
 static QUEUE: &[Key] = &[key("size", COUNT_OR_NONE), key("timeout", TIMEOUT)];
@@ -370,11 +370,11 @@ static CLUSTER: &[Key] = &[
     key("node_name", NAME),
     key("advertise_addr", Text(reachable)),
     key("label", NAME),
-    guard("state_dir", PATH, "bans do not outlive a restart of all nodes"),
+    guard("state_dir", PATH, "bans are lost when all nodes restart"),
     key("probe_all_below", Int(1, 4096)),
     key("traffic_cap", BYTES),
-    guard("keys_file", PATH, "gossip is plaintext, and whoever reaches the port can join"),
+    guard("keys_file", PATH, "gossip is plaintext, and anyone who can reach the port can join"),
     key("insecure", Bool),
-    key("profile", Words(&[Now("lan"), Now("wan")])),
+    key("profile", Words(&[Name("lan"), Name("wan")])),
     key("accept_plaintext_until", Text(any::<Timestamp>)),
 ];

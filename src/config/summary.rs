@@ -1,5 +1,6 @@
 //! The summary of a valid configuration, in a few lines for people.
 
+use std::collections::HashSet;
 use std::fmt::Write as _;
 
 use super::Loaded;
@@ -21,7 +22,7 @@ pub fn summary(loaded: &Loaded, file: &str) -> String {
     }
     for rule in &plan.rules {
         let listen: Vec<_> = rule.listen.iter().map(ToString::to_string).collect();
-        let backends = backends(rule).count();
+        let backends = count_distinct(backends(rule));
         let name = &rule.name;
         let _ =
             write!(out, "rule {name}: {} → {}", listen.join(", "), quantity(backends, "backend"));
@@ -39,7 +40,7 @@ pub fn summary(loaded: &Loaded, file: &str) -> String {
     };
     let _ = write!(
         out,
-        "{file} is good: {}, {}, {cluster}, {} ({})",
+        "{file} is valid: {}, {}, {cluster}, {} ({})",
         quantity(plan.rules.len(), "rule"),
         quantity(listeners, "listener"),
         quantity(warnings.len(), "warning"),
@@ -54,6 +55,11 @@ fn backends(rule: &RulePlan) -> impl Iterator<Item = &BackendPlan> {
     std::iter::once(&rule.pool).chain(pools).flat_map(|pool| &pool.backends)
 }
 
+/// A backend that several routes share counts once.
+fn count_distinct<'a>(backends: impl Iterator<Item = &'a BackendPlan>) -> usize {
+    backends.map(|backend| &backend.address).collect::<HashSet<_>>().len()
+}
+
 /// Features of a rule beyond its listeners and backends.
 fn features(rule: &RulePlan, rates: &WrittenRates) -> Vec<String> {
     let mut features = Vec::new();
@@ -65,27 +71,27 @@ fn features(rule: &RulePlan, rates: &WrittenRates) -> Vec<String> {
     let compression = rule.http.as_ref().and_then(|http| http.options.compression.as_ref());
     features.extend(compression.map(|plan| {
         let codings: Vec<_> = plan.codings.iter().map(|coding| coding.name()).collect();
-        format!("answers are compressed ({})", codings.join(", "))
+        format!("compression ({})", codings.join(", "))
     }));
     features.extend(rate_limits(rule, rates));
     if rule.proxy_from.is_some() {
-        features.push("PROXY headers are read".to_owned());
+        features.push("accepts PROXY headers".to_owned());
     }
     features.extend(rule.tls.as_ref().map(client_tls));
     features.extend(rule.authorization.as_ref().map(authorization_text));
     features.extend(backend_tls(rule));
     features.extend(rule.pool.send_proxy.map(|version| match version {
-        HeaderVersion::V1 => "PROXY headers are sent (v1)".to_owned(),
-        HeaderVersion::V2 => "PROXY headers are sent (v2)".to_owned(),
+        HeaderVersion::V1 => "sends PROXY headers (v1)".to_owned(),
+        HeaderVersion::V2 => "sends PROXY headers (v2)".to_owned(),
     }));
     features
 }
 
 fn sticky(plan: &StickyPlan) -> String {
     match plan {
-        StickyPlan::Client => "clients keep their backends by address".to_owned(),
-        StickyPlan::Header(name) => format!("clients keep their backends by {name}"),
-        StickyPlan::Cookie(_) => "clients keep their backends by cookie".to_owned(),
+        StickyPlan::Client => "sticky sessions by client address".to_owned(),
+        StickyPlan::Header(name) => format!("sticky sessions by {name}"),
+        StickyPlan::Cookie(_) => "sticky sessions by cookie".to_owned(),
     }
 }
 
@@ -119,20 +125,20 @@ fn rate_limit(limit: &LimitPlan, rates: &WrittenRates, what: &str, header: Optio
         (None, LimitKey::Identity) => "for each identity".to_owned(),
         (None, LimitKey::Rule) => "for all clients together".to_owned(),
     };
-    let shadow = if limit.shadow { " (only counted)" } else { "" };
+    let shadow = if limit.shadow { " (shadow mode)" } else { "" };
     format!("{what} rate limit {rate} ({detail}) {whose}{shadow}")
 }
 
 fn client_tls(tls: &TlsPlan) -> String {
     let (what, mut with) = match &tls.mode {
-        TlsMode::Passthrough => ("TLS passes through", Vec::new()),
+        TlsMode::Passthrough => ("TLS passthrough", Vec::new()),
         TlsMode::Terminate(plan) => {
             let mut with = vec![quantity(plan.certificates.len(), "certificate")];
             with.extend(plan.clients.as_ref().map(|clients| match clients.required {
-                true => "clients must show theirs".to_owned(),
-                false => "clients may show theirs".to_owned(),
+                true => "client certificate required".to_owned(),
+                false => "client certificate optional".to_owned(),
             }));
-            ("TLS ends here", with)
+            ("TLS termination", with)
         }
     };
     if !tls.routes.is_empty() {
@@ -146,21 +152,29 @@ fn authorization_text(authorization: &AuthorizationPlan) -> String {
         Permission::Allow => "allowed",
         Permission::Deny => "denied",
     };
-    format!("{} of authorization, the rest is {rest}", quantity(authorization.rules.len(), "rule"))
+    format!(
+        "{}, other clients are {rest}",
+        quantity(authorization.rules.len(), "authorization rule")
+    )
 }
 
 fn backend_tls(rule: &RulePlan) -> Option<String> {
-    let by_tls: Vec<_> = backends(rule).filter_map(|backend| backend.tls.as_ref()).collect();
-    let unchecked = by_tls.iter().filter(|tls| tls.trust == Trust::Anybody).count();
-    let whom = match (by_tls.len(), backends(rule).count()) {
-        (0, _) => return None,
+    let all = count_distinct(backends(rule));
+    // A shared backend counts as encrypted or verified only if it is on every route.
+    let by_tls = all - count_distinct(backends(rule).filter(|backend| backend.tls.is_none()));
+    let is_unverified = |backend: &&BackendPlan| {
+        backend.tls.as_ref().is_some_and(|tls| tls.trust == Trust::Anybody)
+    };
+    let unchecked = count_distinct(backends(rule).filter(is_unverified));
+    let whom = match (by_tls, all) {
+        (0, _) if unchecked == 0 => return None,
         (some, all) if some == all => "TLS to the backends".to_owned(),
         (some, all) => format!("TLS to {some} of {all} backends"),
     };
     Some(match unchecked {
         0 => whom,
-        some if some == by_tls.len() => format!("{whom}, NOT CHECKED"),
-        some => format!("{whom}, {some} NOT CHECKED"),
+        some if some == by_tls => format!("{whom}, NOT VERIFIED"),
+        some => format!("{whom}, {some} NOT VERIFIED"),
     })
 }
 

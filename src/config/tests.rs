@@ -7,8 +7,9 @@ mod checks;
 mod compatibility;
 mod diff;
 mod directory;
-mod faults;
+mod errors;
 mod foreign_syntax;
+mod golden;
 mod guards;
 mod hints;
 mod http;
@@ -34,16 +35,16 @@ fn read_text(text: &str) -> Result<Loaded, Faults> {
 
 #[track_caller]
 fn good(text: &str) -> Loaded {
-    read_text(text).unwrap_or_else(|faults| panic!("refused:\n{faults}"))
+    read_text(text).unwrap_or_else(|errors| panic!("refused:\n{errors}"))
 }
 
 #[track_caller]
 fn bad(text: &str) -> Faults {
     match read_text(text) {
         Ok(_) => panic!("accepted:\n{text}"),
-        Err(faults) => {
-            assert!(!faults.is_empty());
-            faults
+        Err(errors) => {
+            assert!(!errors.is_empty());
+            errors
         }
     }
 }
@@ -59,14 +60,23 @@ fn rule(more: &str) -> String {
 /// Every fault of `text` as `line field what`.
 #[track_caller]
 fn reported(text: &str) -> Vec<String> {
-    let line = |fault: &Fault| fault.line.map_or("-".to_owned(), |line| line.to_string());
-    bad(text).iter().map(|f| format!("{} {}: {}", line(f), f.field, f.what)).collect()
+    let line = |error: &Fault| error.line.map_or("-".to_owned(), |line| line.to_string());
+    bad(text).iter().map(|f| format!("{} {}: {}", line(f), f.field, f.message)).collect()
 }
 
 #[track_caller]
 fn limit(more: &str) -> crate::traffic::LimitPlan {
     let loaded = good(&rule(&format!("rate_limit: {more}")));
     loaded.plan.rules[0].rate_limit.clone().expect("a limit")
+}
+
+/// Writes the token, keys, users, certificates and pages that an example refers to.
+fn write_referenced_files(text: &str, dir: &Path) {
+    std::fs::write(dir.join("token"), "secret").unwrap();
+    let keys = format!("salt {}\nkey 1 {}\n", "7".repeat(32), "5".repeat(64));
+    std::fs::write(dir.join("cluster.keys"), keys).unwrap();
+    std::fs::write(dir.join("htpasswd"), http::USERS).unwrap();
+    certs::write_all_of(text, dir);
 }
 
 const USERS: &str = r#"
@@ -169,8 +179,8 @@ fn a_limit_reads_in_each_of_its_forms() {
         ("{ connections_per_second: 5, limit: 5, window: 1s }", ".connections_per_second"),
         ("{ connections_per_second: 0 }", ".connections_per_second"),
     ] {
-        let faults = bad(&rule(&format!("rate_limit: {wrong}")));
-        let fields: Vec<_> = faults.iter().map(|fault| fault.field.as_str()).collect();
+        let errors = bad(&rule(&format!("rate_limit: {wrong}")));
+        let fields: Vec<_> = errors.iter().map(|error| error.field.as_str()).collect();
         assert_eq!(fields, [format!("rules[0].rate_limit{field}")], "{wrong}");
     }
 }
@@ -227,11 +237,7 @@ fn an_http_check_has_its_defaults_and_a_tcp_check_warns_of_keys_that_it_does_not
 fn every_key_of_the_schema_stands_in_the_reference_and_reaches_the_file() {
     let reference = robust::reference();
     let dir = tempfile::tempdir().unwrap();
-    std::fs::write(dir.path().join("token"), "secret").unwrap();
-    let keys = format!("salt {}\nkey 1 {}\n", "7".repeat(32), "5".repeat(64));
-    std::fs::write(dir.path().join("cluster.keys"), keys).unwrap();
-    std::fs::write(dir.path().join("htpasswd"), http::USERS).unwrap();
-    certs::write_all_of(&reference, dir.path());
+    write_referenced_files(&reference, dir.path());
     let loaded = parse(&reference, "lb.yaml", dir.path()).unwrap_or_else(|f| panic!("{f}"));
     assert_eq!(loaded.plan.rules.len(), 10);
     for key in robust::keys(schema::FILE, &mut Vec::new()) {
@@ -347,7 +353,7 @@ fn a_summary_counts_and_shows_its_warnings() {
     assert!(text.starts_with("warning: lb.yaml:5:5: rules[0].backend_queue: "), "{text}");
     assert!(text.contains("rule web: 127.0.0.1:8080 → 1 backend\n"), "{text}");
     assert!(
-        text.contains("lb.yaml is good: 1 rule, 1 listener, no cluster, 1 warning ("),
+        text.contains("lb.yaml is valid: 1 rule, 1 listener, no cluster, 1 warning ("),
         "{text}"
     );
 }
@@ -392,6 +398,6 @@ fn a_summary_says_what_a_limit_counts() {
     );
     assert_eq!(
         says("{ type: fixed_window, limit: 1, window: 1m, key: rule, shadow: true }"),
-        "connection rate limit 1 per minute (fixed window) for all clients together (only counted)"
+        "connection rate limit 1 per minute (fixed window) for all clients together (shadow mode)"
     );
 }

@@ -5,6 +5,7 @@ use std::fmt;
 
 use super::encode;
 use super::field_name::{Role, fold_alias, folded, is_alias, is_token, same};
+use super::sink::FieldSink;
 
 /// Writes the value of the edit with that place: those of `set` come first, then those of `add`.
 pub type Values<'a> = &'a dyn Fn(&mut Vec<u8>, usize);
@@ -37,19 +38,21 @@ impl fmt::Display for EditError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NotAName(name) => {
-                write!(f, "{name:?} is no name of a header field: use letters, digits and hyphens")
+                write!(f, "{name:?} is not a valid header name: use letters, digits and hyphens")
             }
             Self::ConnectionSpecific(name) => write!(
                 f,
-                "{name} belongs to one connection, and is written anew for each: leave it out"
+                "{name} is a hop-by-hop or framing header, which tidegate manages: remove this edit"
             ),
             Self::Host(EditKind::Remove) => {
-                f.write_str("every request needs its Host: set it to another value instead")
+                f.write_str("Host cannot be removed: set it to another value instead")
             }
-            Self::Host(_) => f.write_str("a request has one Host: use set instead of add"),
+            Self::Host(_) => {
+                f.write_str("a request can have only one Host: use set instead of add")
+            }
             Self::Twice(name) => write!(
                 f,
-                "{name} is set or removed twice (case, and _ for -, do not count): keep one"
+                "{name} is set or removed twice (names ignore case and treat _ as -): keep one"
             ),
         }
     }
@@ -142,7 +145,7 @@ impl Edits {
 
     /// Writes the fields of `set` and `add`, except for `Host`. One whose value comes out empty is
     /// left out.
-    pub fn write(&self, out: &mut Vec<u8>, values: Values<'_>) {
+    pub fn write(&self, out: &mut impl FieldSink, values: Values<'_>) {
         for (place, name) in self.written.iter().enumerate() {
             if self.host != Some(place) && !name.is_empty() {
                 write_one(out, name, place, values);
@@ -151,7 +154,7 @@ impl Edits {
     }
 
     /// Writes `Host` if it is set, and tells whether it did.
-    pub fn write_host(&self, out: &mut Vec<u8>, values: Values<'_>) -> bool {
+    pub fn write_host(&self, out: &mut impl FieldSink, values: Values<'_>) -> bool {
         self.host.is_some_and(|place| write_one(out, "Host", place, values))
     }
 }
@@ -175,20 +178,14 @@ pub fn check(kind: EditKind, name: &str) -> Result<(), EditError> {
     }
 }
 
-fn write_one(out: &mut Vec<u8>, name: &str, place: usize, values: Values<'_>) -> bool {
-    let start = out.len();
-    out.extend_from_slice(name.as_bytes());
-    out.extend_from_slice(b": ");
-    let value = out.len();
-    values(out, place);
-    // Values hold what clients wrote, decoded perhaps.
-    encode::clean(out, value);
-    if out[value..].iter().all(|byte| *byte == b' ') {
-        out.truncate(start);
-        return false;
-    }
-    out.extend_from_slice(b"\r\n");
-    true
+fn write_one(out: &mut impl FieldSink, name: &str, place: usize, values: Values<'_>) -> bool {
+    out.add_if(name, |out| {
+        let start = out.len();
+        values(out, place);
+        // A value can contain client input.
+        encode::clean(out, start);
+        out[start..].iter().any(|byte| *byte != b' ')
+    })
 }
 
 /// One of 64 bits, by length, first and last letter.
@@ -211,14 +208,14 @@ mod tests {
     #[test]
     fn names_that_would_break_a_message_are_refused_with_the_cause() {
         for name in ["Content-Length", "transfer-encoding", "Connection", "TE", "Upgrade"] {
-            assert!(refused(&[name], &[], &[]).contains("belongs to one connection"), "{name}");
-            assert!(refused(&[], &[], &[name]).contains("belongs to one connection"), "{name}");
+            assert!(refused(&[name], &[], &[]).contains("hop-by-hop"), "{name}");
+            assert!(refused(&[], &[], &[name]).contains("hop-by-hop"), "{name}");
         }
         for name in ["", "X Y", "X:Y", "X\r\nY", "ä"] {
-            assert!(refused(&[], &[name], &[]).contains("no name"), "{name}");
+            assert!(refused(&[], &[name], &[]).contains("not a valid header name"), "{name}");
         }
         assert!(refused(&[], &["Host"], &[]).contains("one Host"));
-        assert!(refused(&[], &[], &["host"]).contains("needs its Host"));
+        assert!(refused(&[], &[], &["host"]).contains("cannot be removed"));
         assert!(refused(&["X-A", "x_a"], &[], &[]).contains("twice"));
         assert!(refused(&["X-A"], &[], &["X-A"]).contains("twice"));
     }

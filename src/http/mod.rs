@@ -10,8 +10,8 @@
 //! names. So that is decided here alone, strictly, and everything else trusts it.
 
 pub mod accept;
-pub mod answer;
 pub mod authority;
+pub mod body;
 pub mod chunked;
 pub mod client;
 pub mod compression;
@@ -29,10 +29,14 @@ pub mod groups;
 pub mod grpc;
 pub mod h2;
 pub mod head;
+pub mod header_list;
 pub mod hops;
 mod latency;
+pub mod local;
 pub mod message;
+mod metrics;
 pub mod overrides;
+pub mod owned_head;
 pub mod partial;
 pub mod path;
 pub mod request;
@@ -41,6 +45,7 @@ pub mod response;
 pub mod retry;
 pub mod route;
 pub(crate) mod routed_host;
+pub mod sink;
 mod stats;
 pub mod status;
 pub mod sticky_cookie;

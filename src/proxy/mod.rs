@@ -1,4 +1,4 @@
-//! Connections from accept to log line: accepted → admitted → dialled → relayed → logged.
+//! The data plane: accepts, admits, connects, relays and logs connections.
 //!
 //! ```text
 //!   Workers ── one thread per core ──┐   Snapshot ── published whole by the node
@@ -7,21 +7,19 @@
 //!            └─ SessionRecord ──▶ RuleStats, AccessLog
 //! ```
 //!
-//! `connection` has the steps of a connection in one short function. `balancer` does the same for
-//! programs that accept their connections themselves.
+//! `connection` runs the steps of a connection, which are implemented in `listener`, `tcp` and
+//! `http`. `balancer` offers the same to programs that accept connections themselves.
 
-mod accept;
 pub mod access_log;
-mod admission;
 pub mod auth_plan;
 pub mod balancer;
 mod connection;
-mod handshake;
 #[doc(hidden)]
 pub mod http;
 pub mod http_plan;
 mod listener;
 mod live_connection;
+mod metrics;
 mod outcome;
 pub mod plan;
 mod refusal;
@@ -29,12 +27,14 @@ mod registry;
 mod retry_counts;
 mod rule;
 mod session_record;
-mod session_watch;
 mod stats;
 mod survey;
+mod tcp;
 mod worker;
 mod worker_context;
 mod workers;
+
+use listener::admission;
 
 pub use crate::base::PhaseHistogram;
 pub use crate::http::{LatencyCounts, RequestCounts, RequestStats};

@@ -1,5 +1,5 @@
-//! What a pool knows of its backends: the state from which the backend set is made. Plain data and
-//! decisions; the lock around it and the publishing are [`super::inner`]'s.
+//! The mutable state from which a pool's backend set is computed. [`super::inner`] owns the lock
+//! and publishes the result.
 
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
@@ -10,73 +10,76 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 use super::backend::PoolBackend;
-use super::plan::PoolPlan;
-use super::status::{BackendState, BackendStatus, PoolStatus};
+use super::plan::{BackendPlan, PoolPlan};
+use super::probe_permit::ProbeRight;
+use super::source::Sources;
+use super::status::{BackendState, BackendStatus, CircuitStatus, PoolStatus};
 use super::verdict_entry::VerdictEntry;
 use crate::base::{BackendAddr, Endpoint};
 use crate::health::{
-    CheckKind, CombinedVerdict, Condition, Ejection, Eligibility, ErrorRate, HealthTracker,
-    RequestTotals, SlowStart, may_eject, most_out,
+    BreakerPlan, CheckKind, Circuit, CombinedVerdict, Condition, Ejection, Eligibility, ErrorRate,
+    HealthTracker, RequestTotals, SlowStart, may_eject, most_out,
 };
 use crate::http::RequestCounts;
 
 /// All backends of a pool.
 #[derive(Debug, Default)]
 pub(super) struct PoolState {
-    /// One for each backend of the plan, in its order.
-    pub(super) sources: Vec<BackendSource>,
-    /// What the published backend set was made from.
+    /// What each source has reported.
+    pub(super) sources: Sources,
+    /// The merged list of all sources.
+    pub(super) listed: Vec<ListedBackend>,
+    /// The task that resolves each listed host name.
+    pub(super) dns_tasks: HashMap<Endpoint, Task>,
+    /// Startup is over, so new backends begin with a slow start.
+    pub(super) is_running: bool,
+    /// The eligibility in the published backend set.
     pub(super) eligibility: Vec<Eligibility>,
-    /// Backends that take no new connections: configured names or single addresses.
+    /// Backends that receive no new connections, as configured names or single addresses.
     pub(super) drained: HashSet<Endpoint>,
-    /// Of those, the ones that do not keep the clients that they have either.
+    /// The drained backends that also lose their sticky clients.
     pub(super) dismissed: HashSet<Endpoint>,
-    /// When requests were last seen that may be sent again.
+    /// When a retryable request was last seen.
     pub(super) repeatable_at: Option<Instant>,
-    /// Replaced or dropped: nothing is changed any more.
+    /// The pool was replaced or dropped, and ignores further changes.
     pub(super) closed: bool,
 }
 
-/// A configured backend: an address, or a name with any number of them.
-#[derive(Debug, Default)]
-pub(super) struct BackendSource {
-    pub(super) backends: Vec<BackendEntry>,
-    /// A name that was not yet resolved, nor failed to be.
-    pub(super) pending: bool,
-    /// Why the name was not resolved the last time.
-    pub(super) error: Option<String>,
-    /// Keeps the name resolved.
-    pub(super) _task: Option<Task>,
+/// A backend as a source lists it: an IP address, or a host name with any number of addresses.
+#[derive(Debug)]
+pub(super) struct ListedBackend {
+    pub(super) plan: BackendPlan,
+    pub(super) entries: Vec<BackendEntry>,
 }
 
-/// One address, with what is known of it.
+/// One backend address and its health.
 #[derive(Debug)]
 pub(super) struct BackendEntry {
     pub(super) backend: Arc<PoolBackend>,
     pub(super) verdict: Arc<VerdictEntry>,
     pub(super) health: BackendHealth,
-    /// Makes the checker check at once.
+    /// Triggers an immediate health check.
     pub(super) poke: Arc<Notify>,
     pub(super) _checker: Option<Task>,
 }
 
-/// The health of an address; goes over to the next pool on a reload.
+/// The health of an address, which persists across reloads.
 #[derive(Clone, Debug, Default)]
 pub(super) struct BackendHealth {
     pub(super) tracker: HealthTracker,
     pub(super) ejection: Ejection,
     pub(super) slow_start: SlowStart,
-    /// Its circuit is open, which is in effect already.
+    /// The pool has applied the opening of its circuit.
     pub(super) circuit_open: bool,
     pub(super) error_rate: ErrorRate,
-    /// Requests that were judged when the circuits were last looked at.
+    /// The request totals at the last evaluation of the circuits.
     pub(super) judged: RequestTotals,
-    /// It came when the pool was running already: its first *up* begins a slow start too.
+    /// It was added to a running pool, so even its first successful check begins a slow start.
     pub(super) late: bool,
     pub(super) last_check: String,
 }
 
-/// A task that ends with its owner.
+/// A task that is aborted on drop.
 #[derive(Debug)]
 pub(super) struct Task(pub(super) JoinHandle<()>);
 
@@ -91,9 +94,18 @@ impl BackendEntry {
         self.backend.counters.address
     }
 
+    /// The state that a replacement for this entry starts with.
+    pub(super) fn inherited(&self) -> InheritedBackend {
+        InheritedBackend {
+            backend: Arc::clone(&self.backend),
+            verdict: Arc::clone(&self.verdict),
+            health: self.health.clone(),
+        }
+    }
+
     pub(super) fn combined_verdict(&self, plan: &PoolPlan) -> CombinedVerdict {
         match plan.check.kind {
-            // Without checks there is nothing to disagree about.
+            // Without checks, every backend counts as healthy.
             None => CombinedVerdict::Good,
             Some(_) => self.health.tracker.combined(),
         }
@@ -106,7 +118,7 @@ impl BackendEntry {
         }
     }
 
-    /// Its condition as if its requests had not failed.
+    /// Its condition according to health checks alone, ignoring ejection and the circuit.
     fn checked_condition(&self, plan: &PoolPlan, now: Instant) -> Condition {
         let percent = self.health.slow_start.percent(plan.slow_start, now);
         match self.combined_verdict(plan) {
@@ -163,17 +175,52 @@ impl BackendEntry {
             circuit: self.circuit_status(plan, now),
         }
     }
+
+    /// Adopts the state of a circuit that the previous pool may have opened.
+    pub(super) fn inherit_circuit(&mut self, breaker: Option<&BreakerPlan>) {
+        let open = || self.backend.counters.circuit().with(|circuit| circuit.is_open());
+        let opens = breaker.is_some_and(BreakerPlan::opens);
+        let was_open = std::mem::replace(&mut self.health.circuit_open, opens && open());
+        if !opens {
+            if was_open {
+                // A breaker that is enabled again later starts with a closed circuit.
+                self.backend.counters.circuit().with(|circuit| *circuit = Circuit::default());
+            }
+            // Release the permit: other nodes may still have a breaker and need to probe.
+            *self.backend.counters.probe_right.lock() = ProbeRight::default();
+        }
+    }
+
+    /// The state of its circuit, or `None` without a circuit breaker.
+    fn circuit_status(&self, plan: &PoolPlan, now: Instant) -> Option<CircuitStatus> {
+        plan.breaker.filter(BreakerPlan::opens)?;
+        let open = self.backend.counters.circuit().with(|circuit| circuit.state(now));
+        Some(open.map_or(CircuitStatus::Closed, CircuitStatus::Open))
+    }
+
+    /// Makes the next probe due now, for example because health checks saw the backend recover.
+    pub(super) fn hasten_probe(&self, now: Instant) {
+        if self.health.circuit_open {
+            self.backend.counters.circuit().with(|circuit| circuit.hasten_probe(now));
+        }
+    }
 }
 
 impl PoolState {
-    /// All backends, in the plan's order.
+    /// All backends, in listed order.
     pub(super) fn backends(&self) -> impl Iterator<Item = &BackendEntry> {
-        self.sources.iter().flat_map(|source| &source.backends)
+        self.listed.iter().flat_map(|listed| &listed.entries)
     }
 
-    /// All backends, to change.
     pub(super) fn backends_mut(&mut self) -> impl Iterator<Item = &mut BackendEntry> {
-        self.sources.iter_mut().flat_map(|source| &mut source.backends)
+        self.listed.iter_mut().flat_map(|listed| &mut listed.entries)
+    }
+
+    /// The listed host names that have no backend.
+    pub(super) fn unresolved_names(&self) -> Vec<Endpoint> {
+        let empty = self.listed.iter().filter(|listed| listed.entries.is_empty());
+        let endpoints = empty.map(|listed| &listed.plan.address);
+        endpoints.filter(|name| name.literal().is_none()).cloned().collect()
     }
 
     /// The backend at `address`.
@@ -181,15 +228,15 @@ impl PoolState {
         self.backends_mut().find(|entry| entry.address() == address)
     }
 
-    /// Whether a backend takes no new connections.
+    /// Whether a backend is drained.
     pub(super) fn is_drained(&self, entry: &BackendEntry) -> bool {
         is_named(&self.drained, entry)
     }
 
-    /// Which backends may be used now, in the plan's order.
+    /// The eligibility of each backend, in listed order.
     pub(super) fn eligibility(&self, plan: &PoolPlan, now: Instant) -> Vec<Eligibility> {
         let eligibility_of = |entry: &BackendEntry| Eligibility {
-            // Without weight it is never used, not even in a panic, and counts for no share.
+            // Weight 0 excludes it even in panic mode, and from the healthy share.
             weight: if self.is_drained(entry) { 0 } else { entry.backend.weight },
             backup: entry.backend.backup,
             condition: match is_named(&self.dismissed, entry) && self.is_drained(entry) {
@@ -203,7 +250,7 @@ impl PoolState {
         if weighted().all(|one| one.condition == Condition::Out)
             && most_out(&plan.outlier, total) < total
         {
-            // The others have gone since these were left out: they are better than nothing.
+            // The other backends have gone since these were ejected, so use the ejected ones.
             for (one, entry) in all.iter_mut().zip(self.backends()) {
                 if one.weight > 0 {
                     one.condition = entry.checked_condition(plan, now);
@@ -214,7 +261,7 @@ impl PoolState {
         all
     }
 
-    /// For each backend in the plan's order, whether it may be tried when no backend is usable.
+    /// For each backend in listed order, whether it may be tried when no backend is usable.
     pub(super) fn last_resort(&self, plan: &PoolPlan) -> Vec<bool> {
         let weighted = |entry: &&BackendEntry| entry.backend.weight > 0 && !self.is_drained(entry);
         let total = self.backends().filter(weighted).count();
@@ -228,14 +275,15 @@ impl PoolState {
         self.backends().map(may_try).collect()
     }
 
-    /// Whether all backends had their first check, and all names were resolved or failed to be.
+    /// Whether every backend has had its first check and every name its first lookup.
     pub(super) fn is_ready(&self, plan: &PoolPlan) -> bool {
         let checked =
             |entry: &BackendEntry| plan.check.kind.is_none() || entry.health.tracker.checked_once();
-        self.sources.iter().all(|source| !source.pending) && self.backends().all(checked)
+        let is_pending = |listed: &ListedBackend| self.sources.is_pending(&listed.plan.address);
+        !self.listed.iter().any(is_pending) && self.backends().all(checked)
     }
 
-    /// Ejects the backend at `address`, when it may be; returns for how long.
+    /// Ejects the backend at `address` if that is allowed, and returns the ejection time.
     pub(super) fn eject(
         &mut self,
         address: SocketAddr,
@@ -255,27 +303,28 @@ impl PoolState {
         may.then(|| entry.health.ejection.eject(&plan.outlier, now))
     }
 
-    /// When something will change by time alone.
+    /// When the next ejection ends or the next slow start step is due.
     pub(super) fn next_change(&self, plan: &PoolPlan, now: Instant) -> Option<Instant> {
         let step = |health: &BackendHealth| health.slow_start.next_step(plan.slow_start, now);
         self.backends().filter_map(|b| b.health.ejection.until().or_else(|| step(&b.health))).min()
     }
 
-    /// The status for people and metrics, without `panic` and who waits, which the caller adds.
+    /// The pool's status, except for panic mode and the queue, which the caller fills in.
     pub(super) fn status(&self, plan: &PoolPlan, now: Instant) -> PoolStatus {
         let mut backends = Vec::new();
-        for (source, configured) in self.sources.iter().zip(&plan.backends) {
-            backends.extend(source.backends.iter().map(|entry| {
+        for ListedBackend { plan: configured, entries } in &self.listed {
+            backends.extend(entries.iter().map(|entry| {
                 let status = entry.status(plan, now);
                 let state =
                     if self.is_drained(entry) { BackendState::Draining } else { status.state };
                 BackendStatus { state, ..status }
             }));
-            if source.backends.is_empty() {
+            if entries.is_empty() {
+                let error = self.sources.lookup_error(&configured.address);
                 backends.push(BackendStatus {
                     name: configured.address.clone(),
                     address: None,
-                    state: match source.error {
+                    state: match error {
                         Some(_) => BackendState::Down,
                         None => BackendState::Unchecked,
                     },
@@ -287,10 +336,12 @@ impl PoolState {
                     connections: 0,
                     connect_failures: 0,
                     requests: RequestCounts::default(),
-                    last_check: match &source.error {
-                        Some(error) => error.clone(),
-                        None if source.pending => String::new(),
-                        None => "has no address but that of another backend here".to_owned(),
+                    last_check: match error {
+                        Some(error) => error.to_owned(),
+                        None if self.sources.is_pending(&configured.address) => String::new(),
+                        None => {
+                            "all of its addresses belong to other backends in this pool".to_owned()
+                        }
                     },
                     own: None,
                     votes: Vec::new(),
@@ -316,15 +367,14 @@ fn is_named(backends: &HashSet<Endpoint>, entry: &BackendEntry) -> bool {
             || backends.contains(&Endpoint::from(entry.address())))
 }
 
-/// What a pool hands over to the one that replaces it.
+/// The state that a pool passes to its replacement.
 #[derive(Debug, Default)]
 pub(super) struct Inherited {
     pub(super) by_address: HashMap<SocketAddr, InheritedBackend>,
-    /// Addresses of resolved names, by the configured endpoint.
-    pub(super) names: HashMap<Endpoint, Vec<SocketAddr>>,
+    pub(super) sources: Sources,
 }
 
-/// One address that is handed over.
+/// The state of one address that a replacement takes over.
 #[derive(Debug)]
 pub(super) struct InheritedBackend {
     pub(super) backend: Arc<PoolBackend>,
@@ -333,28 +383,17 @@ pub(super) struct InheritedBackend {
 }
 
 impl PoolState {
-    /// What the next pool takes over. With `check_changed` its checks test something else than
-    /// before, so that their first result counts at once.
-    pub(super) fn inherited(&self, plan: &PoolPlan, check_changed: bool) -> Inherited {
-        let mut inherited = Inherited::default();
-        for (source, configured) in self.sources.iter().zip(&plan.backends) {
-            if configured.address.literal().is_none() && !source.backends.is_empty() {
-                let addresses = source.backends.iter().map(BackendEntry::address).collect();
-                inherited.names.insert(configured.address.clone(), addresses);
+    /// The state for the replacement pool. With `check_changed`, the first result of the new check
+    /// decides each backend's health.
+    pub(super) fn inherited(&self, check_changed: bool) -> Inherited {
+        let inherit = |entry: &BackendEntry| {
+            let mut previous = entry.inherited();
+            if check_changed {
+                previous.health.tracker.reset();
             }
-            for entry in &source.backends {
-                let mut health = entry.health.clone();
-                if check_changed {
-                    health.tracker.reset();
-                }
-                let previous = InheritedBackend {
-                    backend: Arc::clone(&entry.backend),
-                    verdict: Arc::clone(&entry.verdict),
-                    health,
-                };
-                inherited.by_address.insert(entry.address(), previous);
-            }
-        }
-        inherited
+            (entry.address(), previous)
+        };
+        let by_address = self.backends().map(inherit).collect();
+        Inherited { by_address, sources: self.sources.inherited() }
     }
 }

@@ -18,6 +18,7 @@ mod grpc_peers;
 mod hello;
 mod keys;
 mod limited_clients;
+mod metrics;
 mod overrides;
 mod pages;
 mod reload;
@@ -25,6 +26,7 @@ mod retries;
 mod route_overrides;
 mod sessions;
 mod shown_config;
+mod sockets;
 mod startup;
 #[path = "../support/mod.rs"]
 mod support;

@@ -1,7 +1,7 @@
 // HTTP responses by status class.
 
 import { h, set } from "./dom.js";
-import { percent, perSecond } from "./words.js";
+import { percent, perSecond } from "./format.js";
 
 export const CLASSES = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 
@@ -17,8 +17,8 @@ export const statusColumn = {
     const [largest] = present.toSorted((a, b) => statuses[b] - statuses[a]);
     set(label, largest ? `${percent(statuses[largest] / total)} ${largest}` : "–");
     bar.hidden = !largest;
-    if (td.title === (summary || td.about)) return;
-    td.title = summary || td.about;
+    if (td.title === (summary || td.defaultTitle)) return;
+    td.title = summary || td.defaultTitle;
     bar.setAttribute("aria-label", td.title);
     CLASSES.forEach((name, index) => {
       bar.children[index].hidden = !present.includes(name);

@@ -9,11 +9,11 @@ use crate::admin::humanize;
 /// `tidegate members`.
 pub fn members(view: &Members, width: Width) -> String {
     if view.members.is_empty() {
-        return "this node is alone: no cluster is configured\n".to_owned();
+        return "standalone node: no cluster is configured\n".to_owned();
     }
     let own = view.members.iter().find(|member| member.own).map(|own| own.config_digest.as_str());
     let mut header = vec!["", "NAME", "ADDRESS", "STATE", ">FOR", ">RTT ms", "VERSION", "CONFIG"];
-    // In a plaintext cluster no node has any.
+    // Omit the column if no node has keys.
     let keys = view.members.iter().any(|member| !member.keys.is_empty());
     if keys {
         header.push("KEYS");
@@ -45,9 +45,8 @@ pub fn members(view: &Members, width: Width) -> String {
     }
     for (name, nodes) in names {
         let name = truncate(name, usize::MAX);
-        text += &format!(
-            "{nodes} nodes are called {name}: give each a `cluster.node_name` of its own\n"
-        );
+        text +=
+            &format!("{nodes} nodes are named {name}: give each a unique `cluster.node_name`\n");
     }
     text
 }
@@ -58,8 +57,8 @@ mod tests {
     use crate::admin::fake::FakeNode;
 
     #[test]
-    fn members_stand_in_columns() {
-        // A line that is continued with a backslash would lose its leading blanks.
+    fn renders_members() {
+        // A backslash continuation would strip the leading spaces.
         let want = [
             "   NAME  ADDRESS        STATE     FOR  RTT ms  VERSION  CONFIG",
             "*  n1    10.0.0.1:9090  alive    1h2m       -  0.1.0    ab12cd34",
@@ -74,12 +73,12 @@ mod tests {
         assert_eq!(
             members(&view, None).matches("differs").count(),
             1,
-            "what has gone does not drift"
+            "a failed node does not drift"
         );
         assert!(members(&Members::default(), None).contains("alone"));
-        let mut sealed = FakeNode::busy().members;
-        (sealed.members[0].keys, sealed.members[1].keys) = (vec![2, 1], vec![1]);
-        let ends: Vec<String> = members(&sealed, None)
+        let mut encrypted = FakeNode::busy().members;
+        (encrypted.members[0].keys, encrypted.members[1].keys) = (vec![2, 1], vec![1]);
+        let ends: Vec<String> = members(&encrypted, None)
             .lines()
             .map(|line| line.rsplit("  ").next().unwrap_or_default().to_owned())
             .collect();
@@ -89,16 +88,16 @@ mod tests {
     #[test]
     fn a_duplicate_name_is_reported() {
         let mut view = FakeNode::busy().members;
-        assert!(!members(&view, None).contains("are called"));
+        assert!(!members(&view, None).contains("are named"));
         for member in &mut view.members[..2] {
             (member.name, member.duplicate_name) = ("debian".into(), true);
         }
-        let last = "2 nodes are called debian: give each a `cluster.node_name` of its own";
+        let last = "2 nodes are named debian: give each a unique `cluster.node_name`";
         assert_eq!(members(&view, None).lines().last(), Some(last));
     }
 
     #[test]
-    fn a_name_cannot_steer_the_terminal() {
+    fn control_characters_in_names_are_masked() {
         let mut fake = FakeNode::busy();
         fake.members.members[1].name = "n2\x1b[2J\r\n\u{202e}".into();
         assert!(!members(&fake.members, None).contains(['\x1b', '\r', '\u{202e}']));

@@ -3,12 +3,12 @@
 use ipnet::IpNet;
 
 use super::Kind::{AnyOf, Bool, Int, List, NonEmptyList, OneOrMore, Section, Text, Words};
-use super::Word::Now;
-use super::parsers::{any, denied_network, field_name};
+use super::Word::Name;
+use super::parsers::{any, denied_network, header_name};
 use super::{BYTES, COUNT, Key, Kind, NETWORKS, QUEUE, SCOPE, TIMEOUT, Word, guard, key};
 
 pub(super) const RATE_LIMIT_KEY: Key =
-    guard("rate_limit", OneOrMore(&ONE_RATE_LIMIT), "nobody's rate is limited");
+    guard("rate_limit", OneOrMore(&ONE_RATE_LIMIT), "there is no rate limit");
 
 static ONE_RATE_LIMIT: Kind = Section(RATE_LIMIT);
 
@@ -22,22 +22,26 @@ pub(super) const BANDWIDTH_KEY: Key =
     guard("bandwidth_limit", AnyOf(&["client", "backend"], BANDWIDTH_LIMIT), NO_BANDWIDTH_LIMIT);
 
 pub(super) const ACCESS_KEY: Key =
-    guard("access", AnyOf(&["allow", "deny"], ACCESS), "everybody may connect");
+    guard("access", AnyOf(&["allow", "deny"], ACCESS), "every client can connect");
 
 static RATE_LIMIT: &[Key] = &[
     key("enabled", Bool),
     key("requests_per_second", Kind::Rate),
     key("connections_per_second", Kind::Rate),
     key("burst", COUNT),
-    key("type", Words(&[Now("token_bucket"), Now("fixed_window"), Now("none")])),
+    key("type", Words(&[Name("token_bucket"), Name("fixed_window"), Name("none")])),
     key("limit", COUNT),
     key("window", TIMEOUT),
-    key("scope", Words(&[Now("cluster"), Now("node")])),
+    key("scope", Words(&[Name("cluster"), Name("node")])),
     key("key", Words(LIMIT_KEYS)),
-    key("consistency", Words(&[Now("auto"), Now("optimistic"), Now("strict")])),
-    guard("on_partition", Words(&[Now("full"), Now("proportional")]), FULL_RATE),
-    guard("on_isolated", Words(&[Now("local_full"), Now("local_share"), Now("deny")]), FULL_RATE),
-    key("action", Words(&[Now("reject"), Now("drop"), Now("delay")])),
+    key("consistency", Words(&[Name("auto"), Name("optimistic"), Name("strict")])),
+    guard("on_partition", Words(&[Name("full"), Name("proportional")]), FULL_RATE),
+    guard(
+        "on_isolated",
+        Words(&[Name("local_full"), Name("local_share"), Name("deny")]),
+        FULL_RATE,
+    ),
+    key("action", Words(&[Name("reject"), Name("drop"), Name("delay")])),
     key("delay_queue", COUNT),
     key("delay_max", TIMEOUT),
     key("ipv6_prefix", Int(1, 128)),
@@ -48,23 +52,23 @@ static RATE_LIMIT: &[Key] = &[
 ];
 
 static LIMIT_KEYS: &[Word] = &[
-    Now("client"),
-    Now("rule"),
-    Now("identity"),
-    Now("user"),
-    Word::Prefix("header:", "\"header:NAME\"", field_name),
+    Name("client"),
+    Name("rule"),
+    Name("identity"),
+    Name("user"),
+    Word::Prefix("header:", "\"header:NAME\"", header_name),
 ];
 
-const FULL_RATE: &str = "nodes that do not see each other give the whole rate each";
+const FULL_RATE: &str = "each side of a network partition allows the full rate";
 
 static CONNECTION_LIMIT: &[Key] = &[
-    guard("per_client", COUNT, "one client may take every place"),
+    guard("per_client", COUNT, "one client can use every connection slot"),
     guard("total", COUNT, NO_CONNECTION_LIMIT),
     key("queue", Section(QUEUE)),
     SCOPE,
 ];
 
-const NO_CONNECTION_LIMIT: &str = "any number may be connected at once";
+const NO_CONNECTION_LIMIT: &str = "concurrent connections are not limited";
 
 static BANDWIDTH_LIMIT: &[Key] = &[
     key("enabled", Bool),
@@ -80,9 +84,9 @@ static RATES: &[Key] = &[
     guard("download_per_sec", BYTES, NO_BANDWIDTH_LIMIT),
 ];
 
-const NO_BANDWIDTH_LIMIT: &str = "bandwidth has no limit";
+const NO_BANDWIDTH_LIMIT: &str = "bandwidth is not limited";
 
 static ACCESS: &[Key] = &[
-    guard("allow", NonEmptyList(&Text(any::<IpNet>)), "everybody may connect"),
-    guard("deny", List(&Text(denied_network)), "nobody is kept out"),
+    guard("allow", NonEmptyList(&Text(any::<IpNet>)), "every client can connect"),
+    guard("deny", List(&Text(denied_network)), "no client is blocked"),
 ];

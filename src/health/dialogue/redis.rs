@@ -1,11 +1,11 @@
-//! Redis and what speaks like it: AUTH where there is a password, PING, QUIT, one answer after the
-//! other (RESP, <https://redis.io/docs/latest/develop/reference/protocol-spec/>).
+//! Redis and compatible servers: sends AUTH if a password is set, then PING and QUIT, one at a time
+//! (RESP, <https://redis.io/docs/latest/develop/reference/protocol-spec/>).
 
 use super::{Dialogue, Finding, Step, shown};
 use crate::base::redact::echoes;
 use crate::health::plan::Password;
 
-/// Longest line that can be an answer to what is asked here.
+/// Maximum length of a reply line.
 const MOST_LINE: usize = 4096;
 
 /// Error codes that are safe to show when the rest of a reply is not.
@@ -15,7 +15,7 @@ const ERROR_CODES: [&str; 7] =
 pub(super) struct RedisPing {
     password: Option<Password>,
     auth: Option<Vec<u8>>,
-    /// The answer to AUTH has not come yet.
+    /// The reply to AUTH is outstanding.
     authenticating: bool,
 }
 
@@ -49,7 +49,7 @@ impl Dialogue for RedisPing {
     fn read(&mut self, received: &[u8]) -> Step {
         let Some(end) = received.windows(2).position(|end| end == b"\r\n") else {
             return match received.len() > MOST_LINE {
-                true => Step::end(Finding::Down("it does not speak like Redis".to_owned())),
+                true => Step::end(Finding::Down("not a Redis response".to_owned())),
                 false => Step::MORE,
             };
         };
@@ -61,12 +61,12 @@ impl Dialogue for RedisPing {
     }
 }
 
-/// What the answer to PING means, or that to AUTH when it was refused.
+/// Classifies the reply to PING, or to a rejected AUTH.
 fn judge(line: &[u8], printable: impl Fn(&[u8]) -> String) -> Finding {
     let Some(error) = line.strip_prefix(b"-") else {
         return match line {
             b"+PONG" => Finding::Up("PONG".to_owned()),
-            _ => Finding::Down(format!("it answered `{}`", printable(line))),
+            _ => Finding::Down(format!("unexpected reply `{}`", printable(line))),
         };
     };
     let text = printable(error);
@@ -74,13 +74,15 @@ fn judge(line: &[u8], printable: impl Fn(&[u8]) -> String) -> Finding {
         return Finding::Full(text);
     }
     match error.starts_with(b"NOAUTH") {
-        true => Finding::Down("it wants a password: write `password` into the check".to_owned()),
+        true => {
+            Finding::Down("authentication required; set `password` in the health check".to_owned())
+        }
         // LOADING, MASTERDOWN, BUSY, WRONGPASS, DENIED: clients would get the same.
         false => Finding::Down(text),
     }
 }
 
-/// Whether a server without a password complains that it was given one.
+/// Whether the server rejected AUTH because it has no password configured.
 fn needs_none(line: &[u8]) -> bool {
     let text = shown(line);
     text.contains("no password is set") || text.contains("without any password configured")

@@ -1,7 +1,8 @@
-//! TLS: certificates and what is trusted (`plan`, `material`, `roots`, `crl`, `cert_info`,
-//! `expiry`), and the sessions themselves.
+//! TLS termination and origination: configuration, certificate loading and verification, session
+//! tickets, and the sessions themselves.
 
 mod cert_info;
+mod cert_store;
 mod client_verifier;
 mod crl;
 mod expiry;
@@ -21,6 +22,8 @@ mod session_cache;
 mod setup_error;
 mod staple;
 mod terminate;
+#[cfg(test)]
+pub(crate) mod testing;
 mod tickets;
 mod unbuffered;
 
@@ -47,7 +50,7 @@ pub use setup_error::SetupError;
 pub use terminate::Terminator;
 pub use tickets::{MOST_TICKET, TICKET_LIFETIME, TicketKeys, TicketSecret, TicketSet};
 
-/// The cryptography in use: AWS-LC, the post-quantum hybrid first.
+/// Returns the AWS-LC crypto provider, with the hybrid post-quantum key exchange preferred.
 pub(crate) fn provider() -> &'static Arc<CryptoProvider> {
     static PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
     PROVIDER.get_or_init(|| {

@@ -22,24 +22,25 @@ use crate::net::tls::{OriginatePlan, Trust};
 use crate::net::{HeaderVersion, Resolver};
 use crate::traffic::Rates;
 
-mod breaking;
 mod caps;
+mod check_sharing;
 mod checks;
+mod circuit_breaker;
 mod dialing;
+mod dns;
 mod draining;
-mod ejecting;
+mod ejection;
 mod grpc;
 mod idle;
-mod keeping;
 mod last_resort;
-mod names;
-mod reloading;
-mod selecting;
-mod sharing;
-mod speaking;
+mod protocol_checks;
+mod queue;
+mod reload;
+mod selection;
+mod sources;
+mod sticky;
 mod subsets;
-mod voting;
-mod waiting;
+mod votes;
 
 /// A backend that accepts and holds connections until it is stopped.
 struct Server {
@@ -75,7 +76,7 @@ impl Server {
     }
 }
 
-/// Addresses where nothing listens: their sockets are bound and never listen, so that no other
+/// An address that refuses connections. The socket is bound but never listens, so that no other
 /// test gets the port.
 struct Dead(tokio::net::TcpSocket, SocketAddr);
 
@@ -104,7 +105,7 @@ fn plan(addresses: &[SocketAddr]) -> PoolPlan {
     }
 }
 
-/// TCP checks, quick ones.
+/// Round robin with fast TCP checks.
 fn checked(addresses: &[SocketAddr]) -> PoolPlan {
     PoolPlan { check: quick(CheckKind::Tcp), ..plan(addresses) }
 }
@@ -137,7 +138,7 @@ fn start(plan: PoolPlan) -> Arc<Pool> {
     Pool::start(plan, deps(), None, 1)
 }
 
-/// Where `count` dials went, each connection closed at once.
+/// Dials `count` times, closing each connection immediately, and counts the dials per backend.
 async fn spread(pool: &Arc<Pool>, count: usize) -> HashMap<SocketAddr, usize> {
     let mut went = HashMap::new();
     for _ in 0..count {

@@ -1,6 +1,6 @@
 //! `compression`, of a rule and of its routes.
 
-use super::faults::faults;
+use super::errors::errors;
 use super::*;
 use crate::http::compression::{Coding, Types};
 
@@ -55,19 +55,22 @@ fn every_fault_says_what_to_write() {
     for (text, expected) in [
         (
             "{ algorithms: [deflate] }",
-            "algorithms[0]: `deflate` is not known here; write zstd or br or gzip",
+            "algorithms[0]: `deflate` is not a valid value; write zstd or br or gzip",
         ),
         ("{ algorithms: [] }", "algorithms: the list is empty; write `zstd`"),
         ("{ types: [] }", "types: the list is empty; write media types"),
-        ("{ types: [html] }", "types[0]: `html` is no media type; write it without parameters"),
-        ("{ types: \"text/html; a=b\" }", "types: `text/html; a=b` is no media type"),
+        (
+            "{ types: [html] }",
+            "types[0]: `html` is not a valid media type; write it without parameters",
+        ),
+        ("{ types: \"text/html; a=b\" }", "types: `text/html; a=b` is not a valid media type"),
         ("{ level: 9 }", "level: unknown key `level`"),
         ("{ min_size: 10M }", "min_size: `10M` may be a decimal or a binary size"),
     ] {
-        let reported = faults(&format!("backends: [\"b:1\"]\ncompression: {text}"));
+        let reported = errors(&format!("backends: [\"b:1\"]\ncompression: {text}"));
         let wanted = format!("compression.{expected}");
         assert!(reported.len() == 1 && reported[0].starts_with(&wanted), "{text}: {reported:?}");
     }
     let tcp = reported(&rule("compression: true"));
-    assert!(tcp.len() == 1 && tcp[0].contains("a TCP rule does not read requests"), "{tcp:?}");
+    assert!(tcp.len() == 1 && tcp[0].contains("not supported on a TCP rule"), "{tcp:?}");
 }

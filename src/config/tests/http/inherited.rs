@@ -1,6 +1,6 @@
 //! What a rule says of the requests of all its routes.
 
-use super::faults::faults;
+use super::errors::errors;
 use super::*;
 use crate::config::schema::{Key, Kind, Presence};
 
@@ -86,7 +86,7 @@ fn every_fault_of_what_all_routes_have_is_told_once() {
     for (text, expected) in [
         (
             "request_headers: { set: { Content-Length: 1 } }",
-            "request_headers: Content-Length belongs to one connection",
+            "request_headers: Content-Length is a hop-by-hop or framing header",
         ),
         (
             "response_headers: { set: { X-A: 1 }, remove: [x_a] }",
@@ -95,20 +95,20 @@ fn every_fault_of_what_all_routes_have_is_told_once() {
         ("response_headers: { set: { X-A: \"{hots}\" } }", "response_headers: "),
         (
             "rewrite_prefix: /a",
-            "rewrite_prefix: there is no prefix in whose place it could go; add `strip_prefix:`",
+            "rewrite_prefix: there is no prefix to replace; add `strip_prefix:`",
         ),
         (
             "request_headers: { add: { Remote-User: a } }\nauth: { forward: \"http://127.0.0.1:1/\", backend_headers: [remote-user] }",
-            "request_headers.add: Remote-User comes from the authority, by `auth.backend_headers`",
+            "request_headers.add: Remote-User is also set by the auth service through `auth.backend_headers`",
         ),
     ] {
-        let found = faults(&format!("{text}{routes}"));
+        let found = errors(&format!("{text}{routes}"));
         assert!(found.len() == 1 && found[0].starts_with(expected), "{text}: {found:#?}");
     }
     for text in ["response_headers: { remove: Server }", "strip_prefix: /a"] {
         let all = bad(&rule(text));
-        let fault = all.iter().next().unwrap();
-        assert!(all.len() == 1 && fault.remedy.contains("`protocol: http`"), "{all}");
+        let error = all.iter().next().unwrap();
+        assert!(all.len() == 1 && error.hint.contains("`protocol: http`"), "{all}");
     }
 }
 

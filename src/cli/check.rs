@@ -1,0 +1,89 @@
+//! `tidegate check`: prints every error in a configuration, or a summary if it is valid.
+
+use std::fs;
+use std::io::{ErrorKind, Write};
+use std::path::{Path, absolute};
+use std::process::ExitCode;
+
+use super::user::switch_to_user;
+use crate::base::redact::redact_path;
+use crate::config::{self, Plan};
+use crate::net::may_write;
+use crate::node::print_failure;
+use crate::proxy::AccessLogOutput;
+
+/// systemd creates this directory before it starts the packaged service.
+const SYSTEMD_LOG_DIR: &str = "/var/log/tidegate";
+
+/// Validates the configuration at `path`, as `user` if given, and prints the result to stdout.
+/// Exits 0 if it is valid and 1 otherwise.
+pub(super) fn check(path: &Path, user: Option<&str>) -> ExitCode {
+    if let Some(name) = user
+        && let Err(why) = switch_to_user(name)
+    {
+        return print_failure(&why);
+    }
+    let file = config::name_of(path);
+    let mut out = std::io::stdout().lock();
+    // Fails only when stdout is closed; the exit code still shows the result.
+    match config::load(path) {
+        Ok(loaded) => {
+            let unwritable = unwritable(&loaded.plan, user);
+            if !unwritable.is_empty() {
+                // A warning may name the cause, such as a syslog URL that is used as a path.
+                for warning in &loaded.warnings {
+                    let _ = writeln!(out, "warning: {}", warning.in_file(&file));
+                }
+                for message in unwritable {
+                    let _ = writeln!(out, "{file}: {message}");
+                }
+                return ExitCode::FAILURE;
+            }
+            let _ = writeln!(out, "{}", config::summary(&loaded, &file));
+            ExitCode::SUCCESS
+        }
+        Err(errors) => {
+            let _ = writeln!(out, "{errors}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Returns an error message for each path that the node could not write. Permissions are checked
+/// only if the process has switched to `user`. Directories that the node or systemd creates may be
+/// absent.
+pub(super) fn unwritable(plan: &Plan, user: Option<&str>) -> Vec<String> {
+    let permission_error = |key: &str, path: &Path, at: &Path| {
+        let user = user.filter(|_| at.exists() && !may_write(at))?;
+        let (path, at) = (redact_path(path), redact_path(at));
+        Some(format!("{key}: `{user}` cannot write {path}; run `chown {user} {at}`"))
+    };
+    let log = match plan.access_log.as_ref().map(|log| &log.output) {
+        Some(AccessLogOutput::File(log)) => absolute(Path::new(".").join(log)).ok(),
+        _ => None,
+    };
+    let log = log.and_then(|log| {
+        let dir = log.parent()?;
+        let at = if log.exists() { &log } else { dir };
+        log_path_error(&log, dir).or_else(|| permission_error("access_log.output", &log, at))
+    });
+    let state = plan.cluster.as_ref().and_then(|cluster| cluster.state_dir.as_ref());
+    let state = state.and_then(|state| permission_error("cluster.state_dir", state, state));
+    log.into_iter().chain(state).collect()
+}
+
+/// Returns why no user could open the access log `log` in `dir`.
+fn log_path_error(log: &Path, dir: &Path) -> Option<String> {
+    if log.is_dir() {
+        let log = redact_path(log);
+        return Some(format!("access_log.output: {log} is a directory; specify a file"));
+    }
+    let missing = match fs::metadata(dir) {
+        Ok(metadata) => !metadata.is_dir(),
+        Err(error) => error.kind() != ErrorKind::PermissionDenied,
+    };
+    let dir = redact_path(Some(dir).filter(|dir| missing && *dir != Path::new(SYSTEMD_LOG_DIR))?);
+    Some(format!(
+        "access_log.output: directory {dir} does not exist; create it with `mkdir -p {dir}`"
+    ))
+}

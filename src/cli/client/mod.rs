@@ -1,0 +1,244 @@
+//! `tidegate client`: periodically sends a line and prints the reply, so that clients with
+//! different permissions can be compared side by side.
+
+mod credentials;
+mod disconnect;
+mod summary;
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::net::SocketAddr;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use rustls::{HandshakeKind, ProtocolVersion};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+pub use credentials::{Credentials, CredentialsError};
+pub use summary::Summary;
+
+use self::disconnect::Disconnect;
+use crate::base::text::masked;
+use crate::base::{Endpoint, Host, time};
+use crate::net::tls::{OriginatePlan, Originator};
+
+/// Time allowed for connecting, including the TLS handshake.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time allowed for each reply.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+/// Delay before reconnecting.
+const RECONNECT_DELAY: Duration = Duration::from_millis(500);
+/// Maximum length of a received line.
+const MAX_LINE_LENGTH: u64 = 64 * 1024;
+/// Prefix of the test backend's replies.
+const REPLY: &str = "Reply from upstream ";
+
+/// The settings of a test client.
+#[derive(Clone, Debug)]
+pub struct ClientOptions {
+    /// The server: a rule, or a backend.
+    pub connect: Endpoint,
+    /// The client's name, in the lines that it sends and prints.
+    pub name: String,
+    /// TLS settings, or `None` for plaintext.
+    pub tls: Option<OriginatePlan>,
+    /// Number of lines to send, or `None` for no limit. A failed connection counts as one line.
+    pub count: Option<u64>,
+    /// Delay between a reply and the next line, in milliseconds.
+    pub interval: RangeInclusive<u64>,
+}
+
+/// Runs until all lines are sent or `stopped` resolves. Calls `print` with a line for each event.
+///
+/// # Errors
+/// The TLS options are invalid.
+pub async fn run(
+    options: &ClientOptions,
+    stopped: impl Future<Output = ()>,
+    print: &(dyn Fn(&str) + Sync),
+) -> Result<Summary, CredentialsError> {
+    let originator = options.tls.as_ref().map(|plan| Originator::new(plan, &options.connect));
+    if let Some(error) = originator.as_ref().and_then(Originator::fault) {
+        return Err(CredentialsError::Setup(error.to_string()));
+    }
+    let mut client = Client {
+        options,
+        originator,
+        print,
+        used: 0,
+        summary: Summary::begin(&options.name, time::now()),
+    };
+    tokio::select! {
+        biased;
+        () = stopped => {}
+        () = client.run_to_end() => {}
+    }
+    client.summary.end(time::now());
+    Ok(client.summary)
+}
+
+struct Client<'a> {
+    options: &'a ClientOptions,
+    originator: Option<Originator>,
+    print: &'a (dyn Fn(&str) + Sync),
+    /// How many of `options.count` are used up.
+    used: u64,
+    summary: Summary,
+}
+
+/// A connection, and a description of it to print.
+struct Connection {
+    stream: BufReader<Box<dyn Stream>>,
+    state: String,
+}
+
+/// A plaintext or TLS stream.
+trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+
+impl Client<'_> {
+    async fn run_to_end(&mut self) {
+        loop {
+            let before = self.used;
+            let replies = self.summary.replies();
+            let Err(disconnect) = self.run_connection().await else { return };
+            if self.used == before {
+                self.used += 1;
+            }
+            let no_reply = self.summary.replies() == replies;
+            let why = disconnect.describe(self.options, no_reply);
+            self.summary.ended(&why, no_reply);
+            if self.is_done() {
+                self.print(&why);
+                return;
+            }
+            self.print(&format!("{why}; reconnecting in {} ms", RECONNECT_DELAY.as_millis()));
+            tokio::time::sleep(RECONNECT_DELAY).await;
+            self.summary.reconnects += 1;
+        }
+    }
+
+    fn is_done(&self) -> bool {
+        self.options.count.is_some_and(|count| self.used >= count)
+    }
+
+    fn print(&self, what: &str) {
+        (self.print)(&format!("{}  {what}", self.options.name));
+    }
+
+    /// Runs one connection. Returns `Ok` once the last line has its reply.
+    async fn run_connection(&mut self) -> Result<(), Disconnect> {
+        let connecting = timeout(CONNECT_TIMEOUT, self.connect()).await;
+        let Connection { mut stream, state } =
+            connecting.map_err(|_| Disconnect::ConnectTimeout)??;
+        // In TLS 1.3 the server can still reject the client, so report the connection only after
+        // the first reply.
+        let mut unprinted = Some(state);
+        loop {
+            self.used += 1;
+            self.summary.sent += 1;
+            let number = self.summary.sent;
+            let text = format!("hello {number} from {}", self.options.name);
+            let started = time::now();
+            let reply = async {
+                stream.write_all(format!("{text}\n").as_bytes()).await?;
+                stream.flush().await?;
+                reply(&mut stream, &text, &|other| self.print(&format!("      {other}"))).await
+            };
+            let reply = match timeout(REPLY_TIMEOUT, reply).await {
+                Ok(reply) => reply?,
+                Err(_) => return Err(Disconnect::ReplyTimeout),
+            };
+            let took = time::now() - started;
+            if let Some(state) = unprinted.take() {
+                self.print(&state);
+            }
+            self.print(&format!("#{number}  {}  {}", summary::ms(took), masked(&reply)));
+            self.summary.replied(upstream(&reply, &text), took);
+            if self.is_done() {
+                // A failed shutdown does not affect the result.
+                let _ = timeout(RECONNECT_DELAY, stream.shutdown()).await;
+                return Ok(());
+            }
+            self.pause(&mut stream).await?;
+        }
+    }
+
+    /// Waits until the next line is due. Returns early if the connection closes.
+    async fn pause(&self, stream: &mut BufReader<Box<dyn Stream>>) -> Result<(), Disconnect> {
+        let length = Duration::from_millis(rand::random_range(self.options.interval.clone()));
+        let over = tokio::time::sleep(length);
+        tokio::pin!(over);
+        loop {
+            tokio::select! {
+                () = &mut over => return Ok(()),
+                more = stream.fill_buf() => if more?.is_empty() { return Err(Disconnect::Closed) },
+            }
+            let line = timeout(REPLY_TIMEOUT, read_line(stream)).await;
+            let line = line.map_err(|_| Disconnect::ReplyTimeout)??;
+            self.print(&format!("      {}", masked(&line)));
+        }
+    }
+
+    async fn connect(&self) -> Result<Connection, Disconnect> {
+        let to = &self.options.connect;
+        let stream = match &to.host {
+            Host::Ip(ip) => TcpStream::connect(SocketAddr::new(*ip, to.port)).await,
+            Host::Name(name) => TcpStream::connect((&**name, to.port)).await,
+        };
+        let stream = stream.map_err(Disconnect::Connect)?;
+        // Do not let Nagle's algorithm delay a line.
+        let _ = stream.set_nodelay(true);
+        let Some(originator) = &self.originator else {
+            let state = format!("connected to {to}, plaintext");
+            return Ok(Connection { stream: BufReader::new(Box::new(stream)), state });
+        };
+        let begun = originator.begin(stream);
+        let handshake = begun.map_err(|error| Disconnect::Tls(io::Error::other(error)))?;
+        let stream = handshake.await.map_err(Disconnect::Tls)?;
+        let session = stream.get_ref().1;
+        let version = match session.protocol_version() {
+            Some(ProtocolVersion::TLSv1_3) => "TLS 1.3",
+            _ => "TLS 1.2",
+        };
+        let kind = match session.handshake_kind() {
+            Some(HandshakeKind::Resumed) => "session resumed",
+            _ => "new session",
+        };
+        let state = format!("connected to {to}, {version}, {kind}");
+        Ok(Connection { stream: BufReader::new(Box::new(stream)), state })
+    }
+}
+
+/// Reads until a line names an upstream or echoes `text`, and prints any other lines.
+async fn reply(
+    stream: &mut BufReader<Box<dyn Stream>>,
+    text: &str,
+    print: &(dyn Fn(&str) + Sync),
+) -> Result<String, Disconnect> {
+    loop {
+        let line = read_line(stream).await?;
+        if line.starts_with(REPLY) || line.ends_with(text) {
+            return Ok(line);
+        }
+        print(&masked(&line));
+    }
+}
+
+async fn read_line(stream: &mut BufReader<Box<dyn Stream>>) -> Result<String, Disconnect> {
+    let mut line = Vec::new();
+    if stream.take(MAX_LINE_LENGTH).read_until(b'\n', &mut line).await? == 0 {
+        return Err(Disconnect::Closed);
+    }
+    Ok(String::from_utf8_lossy(&line).trim_end_matches(['\r', '\n']).to_owned())
+}
+
+/// Extracts the upstream's name from a reply.
+fn upstream<'a>(reply: &'a str, text: &str) -> Option<&'a str> {
+    let name = reply.strip_prefix(REPLY)?;
+    Some(name.strip_suffix(text).map_or(name, |name| name.trim_end_matches([':', ' '])))
+}

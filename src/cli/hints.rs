@@ -1,0 +1,269 @@
+//! Helps users who type HAProxy, nginx or Caddy commands. Unambiguous flags are translated, and the
+//! others get a hint that names the tidegate equivalent.
+
+use std::ffi::{OsStr, OsString};
+use std::net::IpAddr;
+
+use clap::CommandFactory as _;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+use ipnet::IpNet;
+
+use super::admin_api::duration;
+
+/// Unsupported commands and their hints.
+const COMMANDS: &[(&[&str], &str)] = &[
+    (
+        &["start", "serve", "up", "daemon"],
+        "use `tidegate run FILE` to run a node in the foreground, or `systemctl start \
+         tidegate` to start the service",
+    ),
+    (
+        &["stop", "quit", "shutdown", "down"],
+        "use `tidegate leave` to shut down a node gracefully, or `systemctl stop tidegate` to \
+         stop the service",
+    ),
+    (
+        &["restart"],
+        "use `systemctl restart tidegate` to restart the service, or `tidegate reload` to \
+         apply a configuration change",
+    ),
+    (
+        &["validate", "configtest", "checkconfig", "test", "verify", "lint", "adapt", "fmt"],
+        "use `tidegate check FILE` to validate a configuration",
+    ),
+    (
+        &["reopen", "rotate", "refresh"],
+        "use `tidegate reload` to reload the configuration and reopen the access log",
+    ),
+    (
+        &["show", "stat", "stats", "info", "ps", "ls", "list", "get"],
+        "use `tidegate status` for one node or `tidegate rules` for traffic; see also \
+         `members`, `backends`, `limits` and `bans`",
+    ),
+    (&["nodes", "peers", "cluster"], "use `tidegate members` to list the nodes"),
+    (
+        &["servers", "upstreams", "upstream"],
+        "use `tidegate backends` to list backends, or `tidegate backend` to change them",
+    ),
+    (&["disable"], "use `tidegate drain BACKEND` to stop sending it new connections"),
+    (&["enable"], "use `tidegate undrain BACKEND` to return it to service"),
+    (
+        &["set"],
+        "use `tidegate backend weight BACKEND WEIGHT` to set a weight, or `tidegate drain \
+         BACKEND` to drain a backend",
+    ),
+    (&["block", "deny"], "use `tidegate ban CLIENT` to block a client on every node"),
+    (&["unblock", "allow"], "use `tidegate unban CLIENT` to remove a ban"),
+    (
+        &["join"],
+        "use `tidegate init FILE --join HOST` to write a configuration that joins a cluster",
+    ),
+    (
+        &["new", "create", "setup", "configure", "reverse-proxy"],
+        "use `tidegate init FILE --backend HOST:PORT` to write a starter configuration",
+    ),
+    (&["ping", "ready", "live", "healthcheck"], "use `tidegate health` to check readiness"),
+    (
+        &["diagnose", "debug", "troubleshoot"],
+        "use `tidegate doctor` to diagnose the host and the cluster",
+    ),
+    (
+        &["log", "logs", "journal"],
+        "logs go to standard error; for the service, use `journalctl -u tidegate`",
+    ),
+    (&["version"], "use `tidegate --version`"),
+    (
+        &["watch"],
+        "use `tidegate top` to monitor the cluster, or `tidegate events --follow` to stream \
+         events",
+    ),
+    (
+        &["dashboard", "ui", "web"],
+        "open the admin listener in a browser (`admin.listen`, by default \
+         http://127.0.0.1:9900/)",
+    ),
+    (&["metrics"], "the admin listener serves Prometheus metrics at /metrics"),
+];
+
+/// Unsupported top-level options and their hints.
+const OPTIONS: &[(&[&str], &str)] = &[
+    (
+        &["-D", "-W", "-Ws", "-db", "-p", "-g", "-d", "--daemon"],
+        "`tidegate run FILE` always runs in the foreground; use `systemctl start tidegate` to \
+         run it as a service",
+    ),
+    (
+        &["-sf", "-st", "-x"],
+        "use `tidegate reload` to apply a configuration change without dropping connections",
+    ),
+    (&["-T", "-q"], "use `tidegate -t` to validate and summarize a configuration"),
+];
+
+/// Rewrites HAProxy's `-c -f FILE` to `-t -f FILE`, and `-t FILE` to `-t -c FILE`.
+pub(super) fn translate_args(mut words: Vec<OsString>) -> Vec<OsString> {
+    let is = |word: Option<&OsString>, all: &[&str]| {
+        word.is_some_and(|word| all.iter().any(|one| word == one))
+    };
+    let option = |word: &OsString| {
+        let bytes = word.as_encoded_bytes();
+        bytes.starts_with(b"-") && bytes.len() > 1
+    };
+    if !words.get(1).is_some_and(option) {
+        return words;
+    }
+    let has_file_flag = words.iter().any(|word| word == "-f");
+    let without_value = |at: &usize| words[*at] == "-c" && words.get(at + 1).is_none_or(option);
+    if has_file_flag && let Some(at) = (1..words.len()).find(without_value) {
+        words[at] = "-t".into();
+    }
+    if words.len() == 3 && is(words.get(1), &["-t", "--test"]) && !option(&words[2]) {
+        words.insert(2, "-c".into());
+    }
+    words
+}
+
+/// Returns a one-line hint if `error` looks like the syntax of another proxy.
+pub(super) fn hint(error: &clap::Error, words: &[OsString]) -> Option<String> {
+    if !matches!(error.kind(), ErrorKind::InvalidSubcommand | ErrorKind::UnknownArgument) {
+        return None;
+    }
+    let first = words.get(1)?.to_str()?;
+    let find = |table: &[(&[&str], &'static str)], word: &str| {
+        table.iter().find(|(foreign, _)| foreign.contains(&word)).map(|(_, native)| *native)
+    };
+    if first == "-s" {
+        // nginx -s SIGNAL
+        let native = match words.get(2).and_then(|word| word.to_str()) {
+            Some("stop" | "quit") => "use `tidegate leave` to shut down a node gracefully",
+            _ => "use `tidegate reload` to reload the configuration and reopen the access log",
+        };
+        return Some(format!("`-s` is not supported: {native}"));
+    }
+    let mut typed = words[1..].iter().filter_map(|word| word.to_str());
+    let found = match first.starts_with('-') {
+        true => typed.find_map(|word| Some((word, find(OPTIONS, word)?))),
+        false => find(COMMANDS, first).map(|native| (first, native)),
+    };
+    if let Some((foreign, native)) = found {
+        return Some(format!("`{foreign}` is not supported: {native}"));
+    }
+    let kinds = [ContextKind::InvalidArg, ContextKind::InvalidSubcommand];
+    let unexpected = kinds.into_iter().find_map(|kind| match error.get(kind) {
+        Some(ContextValue::String(word)) if word != first => Some(word),
+        _ => None,
+    });
+    if let Some(word) = unexpected {
+        return misplaced(word, words);
+    }
+    // A file name was given in place of a command.
+    let wrong = match error.get(ContextKind::InvalidSubcommand) {
+        Some(ContextValue::String(word)) => word == first,
+        _ => false,
+    };
+    (wrong && is_quotable(first) && is_config_file(first)).then(|| {
+        format!(
+            "`{first}` is not a command: use `tidegate run {first}` to run that file, or \
+             `tidegate check {first}` to validate it"
+        )
+    })
+}
+
+/// Returns a hint for `word`, an unexpected argument to a valid command.
+fn misplaced(word: &str, words: &[OsString]) -> Option<String> {
+    let root = super::Cli::command();
+    let mut command = &root;
+    let mut path = Vec::new();
+    for inner in words[1..].iter().map_while(|word| word.to_str()) {
+        let Some(found) = command.find_subcommand(inner) else { break };
+        command = found;
+        path.push(inner);
+    }
+    let path = path.join(" ");
+    let native = match (&*path, word) {
+        ("config", "check" | "validate" | "test") => {
+            "use `tidegate check FILE` to validate a configuration"
+        }
+        ("backend", "list" | "ls" | "show" | "status") => {
+            "use `tidegate backends` to list backends"
+        }
+        _ => "",
+    };
+    if !native.is_empty() {
+        return Some(format!("`{path} {word}` is not supported: {native}"));
+    }
+    let plain = !word.starts_with('-') && is_quotable(word);
+    if path == "reload" && (plain || ["-c", "-f", "--config"].contains(&word)) {
+        let native =
+            "takes no configuration file: it rereads the file that the node was started with";
+        return Some(format!("`tidegate reload` {native}"));
+    }
+    let is_client = word.parse::<IpNet>().is_ok() || word.parse::<IpAddr>().is_ok();
+    let option = match &*path {
+        _ if !plain => return None,
+        "ban" if duration(word).is_ok() => "for",
+        _ if command.get_positionals().next().is_some() => {
+            return Some(format!(
+                "`tidegate {path}` takes one target at a time: run it again for `{word}`"
+            ));
+        }
+        _ if is_client => "client",
+        _ if word.contains(':') => "backend",
+        _ => "rule",
+    };
+    let has_option = command.get_arguments().any(|one| one.get_long() == Some(option));
+    has_option.then(|| format!("unexpected argument `{word}`: use `--{option} {word}`"))
+}
+
+/// Whether `word` is safe to quote in a message.
+fn is_quotable(word: &str) -> bool {
+    word.chars().all(|c| c.is_ascii_graphic() && c != '`')
+}
+
+fn is_config_file(word: &str) -> bool {
+    let extension = std::path::Path::new(word).extension().and_then(OsStr::to_str);
+    extension.is_some_and(|extension| ["yaml", "yml", "cfg", "conf"].contains(&extension))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn words(line: &str) -> Vec<OsString> {
+        line.split_whitespace().map(OsString::from).collect()
+    }
+
+    #[test]
+    fn check_flags_of_other_proxies_are_translated() {
+        for (foreign, native) in [
+            ("tidegate -c -f a.yaml", "tidegate -t -f a.yaml"),
+            ("tidegate -f a.yaml -c", "tidegate -f a.yaml -t"),
+            ("tidegate -t a.yaml", "tidegate -t -c a.yaml"),
+            ("tidegate -t -", "tidegate -t -c -"),
+            // These are left unchanged.
+            ("tidegate -t -c a.yaml", "tidegate -t -c a.yaml"),
+            ("tidegate -c a.yaml", "tidegate -c a.yaml"),
+            ("tidegate -c -", "tidegate -c -"),
+            ("tidegate -c", "tidegate -c"),
+            ("tidegate run -c -f", "tidegate run -c -f"),
+            ("tidegate", "tidegate"),
+        ] {
+            assert_eq!(translate_args(words(foreign)), words(native), "{foreign}");
+        }
+    }
+
+    #[test]
+    fn hints_mention_only_existing_commands() {
+        let native = super::super::Cli::command();
+        for foreign in COMMANDS.iter().flat_map(|(foreign, _)| *foreign) {
+            assert!(native.find_subcommand(foreign).is_none(), "`{foreign}` is ours as well");
+        }
+        let texts = COMMANDS.iter().chain(OPTIONS).map(|(_, text)| text);
+        for text in texts {
+            for named in text.split('`').filter_map(|part| part.strip_prefix("tidegate ")) {
+                let command = named.split(' ').next().unwrap();
+                let exists = command.starts_with('-') || native.find_subcommand(command).is_some();
+                assert!(exists, "there is no `tidegate {command}`");
+            }
+        }
+    }
+}

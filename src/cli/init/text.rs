@@ -1,0 +1,120 @@
+//! Renders the starter configuration. Every commented-out setting is valid when uncommented.
+
+use std::fmt::Write as _;
+use std::path::Path;
+
+use super::InitOptions;
+
+const HEADER: &str = "\
+# Validate this file with `tidegate check`. A running node reloads it automatically when it changes.
+# Run `tidegate reload` to wait for the reload and see what changed.
+";
+
+const RULES_NOT_COPIED: &str = "# Rules are not copied from the cluster. Replace this section with the rules of an existing node.\n";
+
+// A line continuation would strip the indentation of the first line.
+
+/// The placeholder for a rule without backends.
+const PLACEHOLDER_ROUTE: &str = "    protocol: http
+    routes:
+      # Placeholder response. Remove this route and list your backends below.
+      - match: { path_prefix: / }
+        respond: { status: 200, body: \"tidegate runs\\n\", content_type: text/plain }
+    # backends: [\"10.0.1.1:8081\", \"10.0.1.2:8081\"]
+";
+
+const TCP_EXAMPLES: &str = "    # health_check: { type: http, path: /healthz, interval: 3s }          # default is a TCP connect check
+    # rate_limit: { connections_per_second: 300, burst: 300 }            # per client IP, across the cluster
+    # connection_limit: { per_client: 100 }
+    # protocol: http                                                     # enables routing by host and path, HTTP/2 and retries
+";
+
+const HTTP_EXAMPLES: &str = "    # health_check: { type: http, path: /healthz, interval: 3s }          # default is a TCP connect check
+    # rate_limit: { requests_per_second: 300, burst: 300 }               # per client IP, across the cluster
+    # retries: { on: [connect, refused, 502, 503], attempts: 2 }
+    # compression: {}
+";
+
+const NO_CLUSTER: &str = "
+# To share rate limits, health status and bans between nodes, run `tidegate init --cluster` on the
+# first node and `tidegate init --join ADDRESS` on each of the others.
+";
+
+/// Renders the file for `options`. `state_dir` and `keys` are written as given.
+pub(super) fn render(
+    options: &InitOptions,
+    state_dir: Option<&str>,
+    keys: Option<&Path>,
+) -> String {
+    let note = if options.join.is_empty() { "" } else { RULES_NOT_COPIED };
+    let mut text = format!(
+        "{HEADER}\n{note}rules:\n  - name: web\n    listen: {}\n",
+        quoted(&options.listen.to_string())
+    );
+    if options.backends.is_empty() {
+        text += PLACEHOLDER_ROUTE;
+    } else {
+        if options.http {
+            text += "    protocol: http\n";
+        }
+        text += "    backends:\n";
+        for backend in &options.backends {
+            let _ = writeln!(text, "      - {}", quoted(&backend.to_string()));
+        }
+    }
+    let is_http = options.http || options.backends.is_empty();
+    text += if is_http { HTTP_EXAMPLES } else { TCP_EXAMPLES };
+    if options.cluster {
+        add_cluster(&mut text, options, state_dir, keys);
+    } else {
+        text += NO_CLUSTER;
+    }
+    text
+}
+
+fn add_cluster(
+    text: &mut String,
+    options: &InitOptions,
+    state_dir: Option<&str>,
+    keys: Option<&Path>,
+) {
+    let ipv6 = |peer: &crate::base::Endpoint| peer.literal().is_some_and(|at| at.is_ipv6());
+    let bind = if options.join.iter().any(ipv6) { "[::]:9090" } else { "0.0.0.0:9090" };
+    let _ = write!(
+        text,
+        "\ncluster:\n  bind_addr: \"{bind}\"              # UDP and TCP; allow access only from other nodes\n"
+    );
+    let peers: Vec<String> = options.join.iter().map(|peer| quoted(&peer.to_string())).collect();
+    let comment = match peers.is_empty() {
+        true => "   # empty on the first node; add the other nodes once they exist",
+        false => "   # list several members, so that the node can join while one is down",
+    };
+    let _ = writeln!(text, "  peers: [{}]{comment}", peers.join(", "));
+    if peers.is_empty() {
+        *text += "  # advertise_addr: \"10.0.0.1:9090\"      # defaults to the address of the default route, or the host's only address\n";
+    }
+    match &options.node_name {
+        Some(name) => _ = writeln!(text, "  node_name: {}", quoted(name)),
+        None => {
+            *text += "  # node_name: lb1                       # defaults to the hostname and gossip port\n"
+        }
+    }
+    match state_dir {
+        Some(dir) => _ = writeln!(text, "  state_dir: {}", quoted(dir)),
+        None => {
+            *text += "  # state_dir: ./state                   # persists bans, drains and the node identity across restarts\n"
+        }
+    }
+    match keys {
+        Some(keys) => _ = writeln!(text, "  keys_file: {}", quoted(&keys.to_string_lossy())),
+        None => {
+            *text += "  # Gossip is unencrypted. To encrypt it, run `tidegate keys generate` and copy the file to every node.\n  \
+                      # keys_file: cluster.keys\n";
+        }
+    }
+}
+
+/// Quotes `text` as a YAML string, and escapes `${` so that it is not expanded as a variable.
+fn quoted(text: &str) -> String {
+    serde_json::Value::from(text.replace("${", "$${")).to_string()
+}

@@ -1,0 +1,239 @@
+use super::*;
+
+const DATE: &str = "Sun, 06 Nov 1994 08:49:37 GMT";
+
+fn hop() -> LocalHop<'static> {
+    LocalHop {
+        version: Version::Http11,
+        keep_alive: true,
+        is_head: false,
+        format: Format::Text,
+        request_id: "id-1",
+        date: DATE,
+        grpc: None,
+        page: None,
+        limits: &[],
+        edits: Edits::NONE,
+        values: &|out, _| out.extend_from_slice(b"edited"),
+        added_fields: HeaderList::EMPTY,
+    }
+}
+
+/// The head's lines and the body, whose length the head must have told.
+fn written(answer: &LocalResponse<'_>, hop: &LocalHop<'_>) -> (Vec<String>, String) {
+    let mut out = Vec::new();
+    let body = answer.write(&mut out, hop);
+    out.extend_from_slice(&body);
+    let text = String::from_utf8(out).unwrap();
+    let (head, body) = text.split_once("\r\n\r\n").unwrap();
+    let lines: Vec<_> = head.split("\r\n").map(str::to_owned).collect();
+    if !hop.is_head {
+        let length = lines.iter().find_map(|line| line.strip_prefix("Content-Length: "));
+        assert_eq!(length.unwrap_or("0"), body.len().to_string());
+    }
+    (lines, body.to_owned())
+}
+
+fn field(answer: &LocalResponse<'_>, hop: &LocalHop<'_>, name: &str) -> Option<String> {
+    let (lines, _) = written(answer, hop);
+    let start = format!("{name}: ");
+    lines.iter().find_map(|line| line.strip_prefix(&start)).map(str::to_owned)
+}
+
+#[test]
+fn a_refusal_tells_its_reason_and_the_request_in_the_clients_form() {
+    let answer = LocalResponse::error(502, "connect<failed>");
+    let (lines, body) = written(&answer, &hop());
+    assert_eq!(
+        lines,
+        [
+            "HTTP/1.1 502 Bad Gateway",
+            "Server: tidegate",
+            "Date: Sun, 06 Nov 1994 08:49:37 GMT",
+            "Content-Type: text/plain; charset=utf-8",
+            "Content-Length: 54",
+            "Cache-Control: no-store",
+            "X-Request-Id: id-1",
+        ]
+    );
+    assert_eq!(body, "502 Bad Gateway\nreason: connect<failed>\nrequest: id-1\n");
+
+    let (_, body) = written(&answer, &LocalHop { format: Format::Json, ..hop() });
+    let json =
+        r#"{"status":502,"error":"Bad Gateway","reason":"connect<failed>","request_id":"id-1"}"#;
+    assert_eq!(body.trim_end(), json);
+
+    let (_, body) = written(&answer, &LocalHop { format: Format::Html, ..hop() });
+    assert!(body.contains("<h1>502 Bad Gateway</h1>") && body.contains("connect&lt;failed&gt;"));
+}
+
+#[test]
+fn head_gets_the_same_head_and_no_body() {
+    let answer = LocalResponse::error(404, "no_route");
+    let (lines, _) = written(&answer, &hop());
+    let (head_lines, body) = written(&answer, &LocalHop { is_head: true, ..hop() });
+    assert_eq!((head_lines, body.as_str()), (lines, ""));
+}
+
+#[test]
+fn the_connections_end_is_told() {
+    let answer = LocalResponse::error(400, "bad_request");
+    let connection = |version, keep_alive| {
+        field(&answer, &LocalHop { version, keep_alive, ..hop() }, "Connection")
+    };
+    assert_eq!(connection(Version::Http11, true), None);
+    assert_eq!(connection(Version::Http11, false).as_deref(), Some("close"));
+    assert_eq!(connection(Version::Http10, true).as_deref(), Some("keep-alive"));
+}
+
+#[test]
+fn a_405_has_its_methods_even_if_there_are_none() {
+    let answer = LocalResponse::error(405, "method");
+    assert_eq!(field(&answer, &hop(), "Allow").as_deref(), Some(""));
+    let answer = answer.allow(&["GET", "HEAD"]);
+    assert_eq!(field(&answer, &hop(), "Allow").as_deref(), Some("GET, HEAD"));
+    for status in [204, 404] {
+        assert_eq!(field(&LocalResponse::error(status, "x"), &hop(), "Allow"), None);
+    }
+    let options = LocalResponse::error(204, "max_forwards").allow(&["GET"]);
+    assert_eq!(field(&options, &hop(), "Allow").as_deref(), Some("GET"));
+}
+
+#[test]
+fn a_429_tells_of_its_limits_and_when_to_come_back() {
+    let limit = RateLimit { name: "we\"b", quota: 100, window: 60, remaining: 0, reset: 7 };
+    let other = RateLimit { name: "day", quota: u64::MAX, window: 0, remaining: 9, reset: 999 };
+    let limits = [limit, other];
+    let answer = LocalResponse::error(429, "rate_limited").retry_after(3);
+    let limited = LocalHop { limits: &limits, ..hop() };
+    let policy = r#""we\"b";q=100;w=60, "day";q=999999999999999;w=1"#;
+    assert_eq!(field(&answer, &limited, "RateLimit-Policy").as_deref(), Some(policy));
+    let state = r#""we\"b";r=0;t=7;a=0;w=7, "day";r=9;t=999;a=9;w=999"#;
+    assert_eq!(field(&answer, &limited, "RateLimit").as_deref(), Some(state));
+    // A bucket gives its next token long before it is full.
+    assert_eq!(field(&answer, &limited, "Retry-After").as_deref(), Some("3"));
+    // A limit with something left holds nobody back.
+    let answer = LocalResponse::error(429, "rate_limited");
+    assert_eq!(field(&answer, &limited, "Retry-After").as_deref(), Some("7"));
+    let answer = LocalResponse::error(503, "full").retry_after(0);
+    assert_eq!(field(&answer, &hop(), "Retry-After").as_deref(), Some("1"));
+    assert_eq!(field(&answer, &hop(), "RateLimit"), None);
+}
+
+#[test]
+fn a_redirect_cannot_be_made_to_say_more() {
+    let answer = LocalResponse::redirect(308, b"https://a.example/x y?\r\nSet-Cookie: a=\"b\"");
+    let location = "https://a.example/x%20y?%0D%0ASet-Cookie:%20a=%22b%22";
+    assert_eq!(field(&answer, &hop(), "Location").as_deref(), Some(location));
+    assert_eq!(field(&answer, &hop(), "Content-Length").as_deref(), Some("0"));
+    assert_eq!(field(&answer, &hop(), "Cache-Control"), None);
+}
+
+#[test]
+fn a_fixed_answer_is_the_users_and_may_have_no_body() {
+    let (lines, body) = written(&LocalResponse::fixed(200, "text/x\r\nA: b", b"ok"), &hop());
+    assert!(lines.contains(&"Content-Type: text/x  A: b".to_owned()));
+    assert_eq!(body, "ok");
+    let (lines, body) = written(&LocalResponse::fixed(204, "text/plain", b"ok"), &hop());
+    assert!(!lines.iter().any(|line| line.starts_with("Content-")));
+    assert_eq!(body, "");
+}
+
+#[test]
+fn a_users_page_stands_for_the_body_and_edits_for_fields() {
+    let page = ErrorPage::new(Format::Html, "<b>{status} {reason} {request_id}</b>");
+    let set = ["Server", "Access-Control-Allow-Origin", "Cache-Control"];
+    let edits = Edits::new(&set, &[], &["Date"]).unwrap();
+    let hop = LocalHop { page: Some(&page), edits: &edits, request_id: "<i>", ..hop() };
+    let (lines, body) = written(&LocalResponse::error(503, "full"), &hop);
+    assert_eq!(body, "<b>503 full &lt;i&gt;</b>");
+    assert!(lines.contains(&"Content-Type: text/html; charset=utf-8".to_owned()));
+    assert_eq!(lines.iter().filter(|line| line.starts_with("Server")).count(), 1);
+    assert!(lines.contains(&"Access-Control-Allow-Origin: edited".to_owned()));
+    assert!(!lines.iter().any(|line| line.starts_with("Date")));
+    // What holds for the route's pages does not hold for a refusal.
+    assert!(lines.contains(&"Cache-Control: no-store".to_owned()));
+}
+
+/// The fault was: a route that took `WWW-Authenticate` out of what its backends say took it out of our
+/// own challenge too, and no browser asked for a password.
+#[test]
+fn edits_leave_what_an_answer_of_ours_needs() {
+    let names =
+        ["WWW-Authenticate", "Allow", "Location", "Retry-After", "Content-Type", "RateLimit"];
+    let coding = ["Content-Encoding", "ETag", "Content-Security-Policy"];
+    let removing = Edits::new(&coding, &[], &names).unwrap();
+    let setting = Edits::new(&names, &coding, &[]).unwrap();
+    let adding = Edits::new(&[], &[&names[..], &coding].concat(), &[]).unwrap();
+    let limit = RateLimit { name: "web", quota: 1, window: 1, remaining: 0, reset: 1 };
+    let limits = [limit];
+    for edits in [&removing, &setting, &adding] {
+        let hop = LocalHop { edits, ..hop() };
+        for (answer, name, value) in [
+            (
+                LocalResponse::error(401, "auth_required").realm(Some("a")),
+                "WWW-Authenticate",
+                "Basic realm=\"a\", charset=\"UTF-8\"",
+            ),
+            (LocalResponse::error(405, "method").allow(&["GET"]), "Allow", "GET"),
+            (LocalResponse::redirect(308, b"/b"), "Location", "/b"),
+            (LocalResponse::error(503, "full").retry_after(3), "Retry-After", "3"),
+            (LocalResponse::error(404, "no_route"), "Content-Type", "text/plain; charset=utf-8"),
+            (LocalResponse::error(429, "a"), "RateLimit", "\"web\";r=0;t=1;a=0;w=1"),
+        ] {
+            let limits = if name == "RateLimit" { &limits[..] } else { &[] };
+            let (lines, _) = written(&answer, &LocalHop { limits, ..hop });
+            let of = |name: &str| {
+                let start = format!("{name}: ");
+                lines.iter().filter_map(|line| line.strip_prefix(&start)).collect::<Vec<_>>()
+            };
+            assert_eq!(of(name), [value], "{lines:?}");
+            assert!(of("Content-Encoding").is_empty() && of("ETag").is_empty(), "{lines:?}");
+            assert_eq!(of("Content-Security-Policy"), ["edited"]);
+        }
+        let grpc = LocalHop { grpc: Some(GrpcStatus::Unavailable), ..hop };
+        let (lines, _) = written(&LocalResponse::error(503, "full"), &grpc);
+        assert!(lines.contains(&"Content-Type: application/grpc".to_owned()), "{lines:?}");
+        assert_eq!(lines.iter().filter(|line| line.starts_with("Content-Type")).count(), 1);
+    }
+    // The user's own answer, for which there is no other place to say so.
+    let hop = LocalHop { edits: &setting, ..hop() };
+    let location = field(&LocalResponse::fixed(302, "", b""), &hop, "Location");
+    assert_eq!(location.as_deref(), Some("edited"));
+}
+
+#[test]
+fn every_status_that_this_proxy_answers_has_its_words() {
+    for status in [400, 403, 404, 405, 408, 413, 414, 417, 429, 431, 500, 501, 502, 503, 504, 505] {
+        assert_ne!(phrase(status), "", "{status}");
+    }
+    assert_eq!(phrase(299), "");
+}
+
+#[test]
+fn a_client_of_grpc_is_refused_by_a_status_in_the_head() {
+    let hop = LocalHop { grpc: Some(GrpcStatus::ResourceExhausted), ..hop() };
+    let (lines, body) = written(&LocalResponse::error(429, "rate_limited").retry_after(2), &hop);
+    assert_eq!(
+        lines,
+        [
+            "HTTP/1.1 200 OK",
+            "Server: tidegate",
+            "Date: Sun, 06 Nov 1994 08:49:37 GMT",
+            "Content-Type: application/grpc",
+            "Content-Length: 0",
+            "grpc-status: 8",
+            "grpc-message: rate_limited",
+            "Retry-After: 2",
+            "grpc-retry-pushback-ms: 2000",
+            "X-Request-Id: id-1",
+        ]
+    );
+    assert_eq!(body, "");
+    let pushback = |answer: &LocalResponse<'_>| field(answer, &hop, "grpc-retry-pushback-ms");
+    assert_eq!(pushback(&LocalResponse::error(413, "body_too_large")).as_deref(), Some("-1"));
+    assert_eq!(pushback(&LocalResponse::error(403, "access_denied")), None);
+    // What a route answers by itself is no refusal.
+    let (lines, _) = written(&LocalResponse::redirect(308, b"/b"), &hop);
+    assert_eq!(lines[0], "HTTP/1.1 308 Permanent Redirect");
+}

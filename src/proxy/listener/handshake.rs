@@ -1,0 +1,240 @@
+//! Reads what precedes a client's payload: the PROXY header and the TLS handshake.
+//!
+//! Each has a timeout and a size limit. Bytes that are read beyond them stay with the connection
+//! and are forwarded first.
+
+use std::time::Duration;
+
+use tokio::io::AsyncReadExt as _;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use crate::base::Identity;
+use crate::net::client_hello::{ClientHello, ClientHelloError, read_hello};
+use crate::net::proxy_header::{self, Header, HeaderFault};
+use crate::net::tls::{HandshakeFault, Session, Terminator};
+
+use super::context::EvictionNotice;
+use crate::proxy::access_log::TlsDetails;
+use crate::proxy::outcome::{Outcome, Reason, Side};
+use crate::proxy::rule::RuleTls;
+
+/// Rules without TLS wait this long for a PROXY header.
+pub(super) const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Read size, enough for a typical ClientHello and the data after it.
+const READ: usize = 4096;
+
+/// The prefix of an unencrypted fatal TLS alert. The description byte follows.
+const ALERT: [u8; 6] = [21, 3, 1, 0, 2, 2];
+const DECODE_ERROR: u8 = 50;
+const UNRECOGNIZED_NAME: u8 = 112;
+const NO_APPLICATION_PROTOCOL: u8 = 120;
+
+/// Reads a PROXY header, and leaves any bytes after it in `peeked`.
+pub(super) async fn read_header(
+    stream: &mut TcpStream,
+    peeked: &mut Vec<u8>,
+    longest: Duration,
+    mut eviction: EvictionNotice,
+) -> Result<Header, (Outcome, Option<HeaderFault>)> {
+    let reading = async {
+        loop {
+            match proxy_header::read_header(peeked) {
+                Ok(Some((header, length))) => {
+                    peeked.drain(..length);
+                    return Ok(header);
+                }
+                Ok(None) => {
+                    read_more(stream, peeked, &mut eviction)
+                        .await
+                        .map_err(|outcome| (outcome, None))?;
+                }
+                Err(fault) => {
+                    return Err((Outcome::new(Reason::ProxyHeader, Side::Client), Some(fault)));
+                }
+            }
+        }
+    };
+    match timeout(longest, reading).await {
+        Ok(read) => read,
+        Err(_) => Err((Outcome::new(Reason::ProxyTimeout, Side::Client), None)),
+    }
+}
+
+/// The response to plaintext HTTP on a TLS port, usually from a user who typed `http://`.
+const ASK_BY_HTTPS: &str = "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\n\
+    Content-Length: 56\r\nConnection: close\r\n\r\n\
+    This port speaks HTTPS: begin the address with https://\n";
+
+/// Sends a 400 response if `came`, which is not TLS, looks like an HTTP request. Returns
+/// whether it was sent.
+pub(super) fn answer_plain_request(stream: &TcpStream, came: &[u8]) -> bool {
+    let method = came.split(|byte| *byte == b' ').next().unwrap_or_default();
+    let is_request = (3..=7).contains(&method.len())
+        && method.len() < came.len()
+        && method.iter().all(u8::is_ascii_uppercase);
+    // Writing fails only if the client is gone.
+    is_request && stream.try_write(ASK_BY_HTTPS.as_bytes()).is_ok()
+}
+
+/// What the TLS handshake revealed about a client.
+#[derive(Default)]
+pub(in crate::proxy) struct ClientTls {
+    pub(in crate::proxy) server_name: Option<String>,
+    /// The offered protocols in order of preference or, with TLS termination, the negotiated one.
+    pub(in crate::proxy) alpn: Vec<Vec<u8>>,
+    pub(in crate::proxy) identity: Option<Identity>,
+    /// Present with TLS termination.
+    pub(in crate::proxy) session: Option<Box<Session>>,
+}
+
+/// What to log about a failed handshake.
+#[derive(Default)]
+pub(super) struct PartialHandshake {
+    pub(in crate::proxy) server_name: Option<String>,
+    pub(in crate::proxy) fault: Option<String>,
+}
+
+impl PartialHandshake {
+    pub(super) fn into_tls_details(self) -> Option<Box<TlsDetails>> {
+        let PartialHandshake { server_name, fault } = self;
+        let known = server_name.is_some() || fault.is_some();
+        let (server_name, fault) = (server_name.map(Into::into), fault.map(Into::into));
+        known.then(|| Box::new(TlsDetails { server_name, fault, ..TlsDetails::default() }))
+    }
+}
+
+/// Reads the ClientHello and, with TLS termination, completes the handshake. `peeked` contains the
+/// bytes already read, and afterwards the bytes to forward. `partial` receives the details to log
+/// on failure.
+pub(super) async fn tls_handshake(
+    tls: &RuleTls,
+    stream: &mut TcpStream,
+    peeked: &mut Vec<u8>,
+    eviction: EvictionNotice,
+    partial: &mut PartialHandshake,
+) -> Result<ClientTls, Outcome> {
+    let handshake = async {
+        let hello = receive_hello(stream, peeked, eviction).await?;
+        match &hello {
+            Ok(hello) => partial.server_name.clone_from(&hello.server_name),
+            Err(fault) => partial.fault = Some(fault.to_string()),
+        }
+        match &tls.terminator {
+            None => passthrough(hello, stream),
+            Some(terminator) => terminate(terminator, hello, stream, peeked, partial).await,
+        }
+    };
+    match timeout(tls.handshake_timeout, handshake).await {
+        Ok(result) => result,
+        Err(_) => Err(Outcome::new(Reason::TlsTimeout, Side::Client)),
+    }
+}
+
+/// Reads the ClientHello. The inner error means that it is invalid.
+async fn receive_hello(
+    stream: &mut TcpStream,
+    peeked: &mut Vec<u8>,
+    mut eviction: EvictionNotice,
+) -> Result<Result<ClientHello, ClientHelloError>, Outcome> {
+    loop {
+        match read_hello(peeked) {
+            Ok(Some(hello)) => return Ok(Ok(hello)),
+            Ok(None) => read_more(stream, peeked, &mut eviction).await?,
+            Err(fault) => return Ok(Err(fault)),
+        }
+    }
+}
+
+fn passthrough(
+    hello: Result<ClientHello, ClientHelloError>,
+    stream: &TcpStream,
+) -> Result<ClientTls, Outcome> {
+    match hello {
+        Ok(ClientHello { server_name, alpn }) => {
+            Ok(ClientTls { server_name, alpn, ..ClientTls::default() })
+        }
+        Err(fault) => Err(reject_hello(&fault, stream)),
+    }
+}
+
+/// The outcome for an invalid ClientHello. A TLS client is sent an alert.
+fn reject_hello(fault: &ClientHelloError, stream: &TcpStream) -> Outcome {
+    let reason = match fault {
+        ClientHelloError::NotTls => Reason::NotTls,
+        _ => {
+            send_alert(stream, DECODE_ERROR);
+            Reason::TlsFailed
+        }
+    };
+    Outcome::new(reason, Side::Client)
+}
+
+async fn terminate(
+    terminator: &Terminator,
+    hello: Result<ClientHello, ClientHelloError>,
+    stream: &mut TcpStream,
+    peeked: &mut Vec<u8>,
+    partial: &mut PartialHandshake,
+) -> Result<ClientTls, Outcome> {
+    let server_name = match hello {
+        Ok(hello) => hello.server_name,
+        // rustls would close on an oversized ClientHello without sending an alert.
+        Err(fault @ (ClientHelloError::NotTls | ClientHelloError::TooLarge)) => {
+            return Err(reject_hello(&fault, stream));
+        }
+        // rustls detects the other errors itself and sends the alert.
+        Err(_) => None,
+    };
+    let accepted = terminator.accept(stream, std::mem::take(peeked)).await;
+    let (session, identity) = accepted.map_err(|fault| {
+        partial.fault = Some(fault.to_string());
+        outcome_of(&fault)
+    })?;
+    let alpn = session.agreed().alpn_protocol().map(<[u8]>::to_vec).into_iter().collect();
+    Ok(ClientTls { server_name, alpn, identity, session: Some(session) })
+}
+
+/// Sends the alert for a passthrough client without a route. `known` means that the SNI name
+/// matched but none of the ALPN protocols did.
+pub(super) fn send_no_route_alert(stream: &TcpStream, known: bool) {
+    send_alert(stream, if known { NO_APPLICATION_PROTOCOL } else { UNRECOGNIZED_NAME });
+}
+
+fn send_alert(stream: &TcpStream, description: u8) {
+    let [a, b, c, d, e, f] = ALERT;
+    // Writing fails only if the client is gone.
+    let _ = stream.try_write(&[a, b, c, d, e, f, description]);
+}
+
+/// Reads more bytes into `peeked`. Fails if the client disconnects or is evicted.
+async fn read_more(
+    stream: &mut TcpStream,
+    peeked: &mut Vec<u8>,
+    eviction: &mut EvictionNotice,
+) -> Result<(), Outcome> {
+    peeked.reserve(READ);
+    tokio::select! {
+        // Available bytes take priority over an eviction.
+        biased;
+        read = stream.read_buf(peeked) => match read {
+            Ok(0) | Err(_) => Err(Outcome::new(Reason::ClientGone, Side::Client)),
+            Ok(_) => Ok(()),
+        },
+        () = eviction.received() => Err(Outcome::new(Reason::CrowdedOut, Side::Client)),
+    }
+}
+
+fn outcome_of(fault: &HandshakeFault) -> Outcome {
+    let reason = match fault {
+        HandshakeFault::Gone(_) => Reason::ClientGone,
+        HandshakeFault::Incompatible(_) => Reason::TlsIncompatible,
+        HandshakeFault::NoCertificate => Reason::TlsNoCertificate,
+        HandshakeFault::Expired => Reason::TlsExpired,
+        HandshakeFault::Revoked => Reason::TlsRevoked,
+        HandshakeFault::Untrusted(_) => Reason::TlsUntrusted,
+        HandshakeFault::Refused(_) => Reason::TlsRefused,
+        HandshakeFault::Protocol(_) => Reason::TlsFailed,
+    };
+    Outcome::new(reason, Side::Client)
+}

@@ -1,0 +1,144 @@
+//! Connects an authenticated client to a backend. If a reload replaces the rule while the client is
+//! queued, the new rule applies.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use crate::base::Endpoint;
+use crate::net::{ByteCounter as _, HeaderVersion, MaybeTlsStream, write_local};
+use crate::proxy::listener::admission;
+use crate::proxy::listener::client::{Admitted, Authenticated};
+use crate::proxy::live_connection::Activity;
+use crate::proxy::outcome::Outcome;
+use crate::proxy::refusal::Refusal;
+use crate::proxy::session_record::SessionRecord;
+use crate::upstream::{DialError, Dialed, Preamble, QueueEntry, Waiting, WaitingDialError};
+
+use super::Connected;
+
+impl Authenticated {
+    /// Connects to a backend.
+    pub(in crate::proxy) async fn dial(
+        mut self,
+        record: &mut SessionRecord,
+    ) -> Result<Connected, Refusal> {
+        let before = record.age();
+        if record.rule.plan.pool.queue.size > 0 {
+            drop(self.admitted.client.peer.0.handshake.take());
+        }
+        // Boxed, so that the long-lived relay does not keep the dial's memory.
+        let dialed = Box::pin(self.dial_and_wait(record)).await;
+        match dialed {
+            Ok(dialed) => {
+                record.set_phases(before, dialed.queued, dialed.connect);
+                record.attempts = u8::try_from(dialed.attempts).unwrap_or(u8::MAX);
+                record.backend = Some(dialed.lease.address());
+                let upstream = MaybeTlsStream::over(dialed.stream, dialed.session);
+                let Admitted { client, permit, pacer } = self.admitted;
+                let stream = client.peer.0.stream;
+                let client = MaybeTlsStream::over(
+                    stream,
+                    self.client_tls.and_then(|client_tls| client_tls.session),
+                );
+                Ok(Connected { client, upstream, lease: dialed.lease, pacer, _permit: permit })
+            }
+            Err(WaitingDialError::ClientGone | WaitingDialError::PoolReplaced(_)) => {
+                Err(self.refuse(admission::ABORTED))
+            }
+            Err(WaitingDialError::Failed(error)) => {
+                record.attempts = u8::try_from(error.attempts()).unwrap_or(u8::MAX);
+                let dialing = record.age().saturating_sub(before);
+                if let DialError::Connect { error, .. } = &error {
+                    record.tls.get_or_insert_default().fault = Some(error.to_string().into());
+                }
+                let connecting = match &error {
+                    DialError::Connect { address, took_us, .. }
+                    | DialError::Timeout { address, took_us, .. } => {
+                        record.backend = Some(*address);
+                        Duration::from_micros((*took_us).into())
+                    }
+                    _ => Duration::ZERO,
+                };
+                record.set_phases(before, dialing.saturating_sub(connecting), connecting);
+                if matches!(error, DialError::NotAllowed) {
+                    return Err(self.refuse_without_backend(record));
+                }
+                Err(self.refuse(Outcome::from(&error)))
+            }
+        }
+    }
+
+    /// Dials under the connection's rule, and under its replacement after a reload.
+    async fn dial_and_wait(&self, record: &mut SessionRecord) -> Result<Dialed, WaitingDialError> {
+        let client = &self.admitted.client;
+        let plain = self.client_tls.is_none()
+            && client.peeked.is_empty()
+            && record.rule.plan.pool.send_proxy.is_none()
+            && !record.local;
+        let dialed = if plain {
+            let waiting = Waiting { client: Some(self.client_watch()), entry: None };
+            let preamble = Preamble::default();
+            let dialing = record.rule.pool.dial_waiting(client.address, None, preamble, waiting);
+            record.during(Activity::Waiting, pin!(dialing)).await
+        } else if record.local {
+            // A health check may disconnect right after its PROXY header.
+            let dialing = self.client_watch().unless_gone(self.dial_allowed(record, None));
+            let dialed = record.during(Activity::Waiting, Box::pin(dialing)).await;
+            dialed.unwrap_or(Err(WaitingDialError::ClientGone))
+        } else {
+            record.during(Activity::Waiting, Box::pin(self.dial_allowed(record, None))).await
+        };
+        match dialed {
+            Err(WaitingDialError::PoolReplaced(entry)) => {
+                Box::pin(self.dial_by_next_rule(record, entry)).await
+            }
+            dialed => dialed,
+        }
+    }
+
+    /// Dials with the backends and authorization of the rule that replaced the connection's own.
+    async fn dial_by_next_rule(
+        &self,
+        record: &mut SessionRecord,
+        mut entry: Box<QueueEntry>,
+    ) -> Result<Dialed, WaitingDialError> {
+        loop {
+            // There is no next rule if a further reload has removed it.
+            record.rule = record.next_rule(&record.rule).ok_or(DialError::NoBackend)?;
+            let dialing = pin!(self.dial_allowed(record, Some(entry)));
+            match record.during(Activity::Waiting, dialing).await {
+                Err(WaitingDialError::PoolReplaced(again)) => entry = again,
+                dialed => return dialed,
+            }
+        }
+    }
+
+    /// Dials among the backends that the client's route and identity allow. The backend first
+    /// receives the PROXY header, then the bytes that were read ahead.
+    async fn dial_allowed(
+        &self,
+        record: &SessionRecord,
+        entry: Option<Box<QueueEntry>>,
+    ) -> Result<Dialed, WaitingDialError> {
+        let (rule, client) = (&record.rule, &self.admitted.client);
+        let waiting = Waiting { client: Some(self.client_watch()), entry };
+        let header = match rule.plan.pool.send_proxy {
+            None => Vec::new(),
+            // Version 1 has no form of LOCAL that all backends accept.
+            Some(HeaderVersion::V2) if record.local => write_local(HeaderVersion::V2),
+            Some(version) => self.proxy_header(version, None),
+        };
+        let preamble = Preamble { header: &header, first: &client.peeked };
+        let routes = rule.tls.as_ref().is_some_and(|tls| !tls.routes.is_empty());
+        let dialed: Result<_, WaitingDialError> = if routes || rule.authorization.is_some() {
+            let route = self.route(record);
+            let only = |name: &Endpoint, address| self.may_use(record, route, name, address);
+            rule.pool.dial_waiting(client.address, Some(&only), preamble, waiting).await
+        } else {
+            rule.pool.dial_waiting(client.address, None, preamble, waiting).await
+        };
+        let dialed = dialed?;
+        record.moved(client.peeked.len() as u64, 0);
+        Ok(dialed)
+    }
+}

@@ -1,0 +1,130 @@
+//! The error type for backend selection and connection.
+
+use std::io;
+use std::time::Duration;
+
+use crate::base::BackendAddr;
+use crate::net::is_resource_exhaustion;
+
+/// Why a client could not be connected to a backend.
+#[derive(Debug, thiserror::Error)]
+pub enum DialError {
+    /// No backend is usable.
+    #[error("no backend available")]
+    NoBackend,
+    /// No backend is usable because circuits are open.
+    #[error("no backend available: the circuit breaker is open")]
+    CircuitOpen,
+    /// The circuit breaker's `max_requests` is reached.
+    #[error("the circuit breaker's `max_requests` limit is reached")]
+    MaxRequests,
+    /// The client is not allowed to use any of the pool's backends.
+    #[error("the client is not allowed to use any backend")]
+    NotAllowed,
+    /// All allowed backends are full, and there is no queue.
+    #[error("all backends are at their connection limit")]
+    Full,
+    /// All backends are full, and so is the queue.
+    #[error("all backends are at their connection limit and the queue is full")]
+    QueueFull,
+    /// No slot became free within the queue timeout.
+    #[error("timed out in the backend queue")]
+    QueueTimeout,
+    /// The last connection attempt failed.
+    #[error("cannot connect to {address} (attempt {attempts}): {error}")]
+    Connect {
+        /// The last backend tried.
+        address: BackendAddr,
+        /// The cause.
+        error: io::Error,
+        /// Number of backends tried.
+        attempts: u32,
+        /// Total time spent connecting, in microseconds.
+        took_us: u32,
+    },
+    /// The last connection attempt timed out.
+    #[error("timed out connecting to {address} (attempt {attempts})")]
+    Timeout {
+        /// The last backend tried.
+        address: BackendAddr,
+        /// Number of backends tried.
+        attempts: u32,
+        /// Total time spent connecting, in microseconds.
+        took_us: u32,
+    },
+    /// The overall deadline for the dial has passed.
+    #[error("connect deadline exceeded")]
+    Deadline,
+}
+
+impl DialError {
+    /// The reason code.
+    pub fn label(&self) -> &'static str {
+        match self {
+            DialError::NoBackend => "no_backend",
+            DialError::CircuitOpen => "circuit_open",
+            DialError::MaxRequests => "max_requests",
+            DialError::NotAllowed => "not_allowed",
+            DialError::Full => "backends_full",
+            DialError::QueueFull => "queue_full",
+            DialError::QueueTimeout => "queue_timeout",
+            DialError::Connect { .. } => "connect_failed",
+            DialError::Timeout { .. } => "connect_timeout",
+            DialError::Deadline => "connect_deadline",
+        }
+    }
+
+    /// Number of backends tried.
+    pub fn attempts(&self) -> u32 {
+        match self {
+            DialError::Connect { attempts, .. } | DialError::Timeout { attempts, .. } => *attempts,
+            _ => 0,
+        }
+    }
+
+    /// Whether this node lacked the resources to connect, so that trying another backend is
+    /// pointless.
+    pub(crate) fn is_own_fault(&self) -> bool {
+        matches!(self, DialError::Connect { error, .. } if is_resource_exhaustion(error))
+    }
+
+    /// Time spent connecting.
+    pub(crate) fn took(&self) -> Duration {
+        match self {
+            DialError::Connect { took_us, .. } | DialError::Timeout { took_us, .. } => {
+                Duration::from_micros((*took_us).into())
+            }
+            _ => Duration::ZERO,
+        }
+    }
+
+    /// A copy for another request that waited for the same connection attempt.
+    pub(super) fn copy(&self) -> Self {
+        match self {
+            DialError::Connect { address, error, attempts, took_us } => {
+                let error = match error.raw_os_error() {
+                    Some(code) => io::Error::from_raw_os_error(code),
+                    None => io::Error::new(error.kind(), error.to_string()),
+                };
+                let (address, attempts, took_us) = (*address, *attempts, *took_us);
+                DialError::Connect { address, error, attempts, took_us }
+            }
+            DialError::Timeout { address, attempts, took_us } => {
+                let (address, attempts, took_us) = (*address, *attempts, *took_us);
+                DialError::Timeout { address, attempts, took_us }
+            }
+            _ => DialError::Deadline,
+        }
+    }
+
+    /// Sets the attempt count and the time to the totals of the whole dial.
+    pub(super) fn in_all(mut self, tried: u32, took: Duration) -> Self {
+        if let DialError::Connect { attempts, took_us, .. }
+        | DialError::Timeout { attempts, took_us, .. } = &mut self
+        {
+            *attempts = tried;
+            *took_us = u32::try_from(took.as_micros()).unwrap_or(u32::MAX);
+        }
+        self
+    }
+}
