@@ -251,7 +251,10 @@ impl Table {
         let table_full = self.is_full();
         let (way, evicted) = match occupant {
             // Filling a free slot of a full table moves it back toward having no overflow.
-            None if table_full => (Some(way), shard.evict_overflow(at, used)),
+            None if table_full => {
+                let refilled = shard.evict_refilled(at, full);
+                (Some(way), refilled.or_else(|| shard.evict_overflow(at, used)))
+            }
             None => (Some(way), None),
             Some(occupant) if occupant.slot.used <= full => (Some(way), Some(occupant)),
             Some(_) if !table_full => (None, None),
@@ -447,7 +450,7 @@ impl Shard {
     fn evict_refilled(&mut self, at: Spot, full: BucketState) -> Option<KeyState> {
         let (number, sets) = (at.of(self.sets.len()), self.sets.len());
         self.evict_overflow(at, full).or_else(|| {
-            (1..=NEARBY_SETS).find_map(|n| self.sets[(number + n) % sets].remove_refilled(full))
+            (0..=NEARBY_SETS).find_map(|n| self.sets[(number + n) % sets].remove_refilled(full))
         })
     }
 }

@@ -97,7 +97,7 @@ fn refilled_buckets_in_a_full_table_do_not_cause_evictions() {
     let recent = 10 * KEYS..10 * KEYS + KEYS * 3 / 4;
     recent.clone().for_each(|key| _ = insert(&table, hash(key), 50, refilled));
     let lost = recent.filter(|key| find(&table, hash(*key), |_| ()).is_none()).count();
-    assert!(lost <= 3, "{lost} keys were evicted");
+    assert!(lost < KEYS as usize / 200, "{lost} keys were evicted");
 }
 
 #[test]
