@@ -39,6 +39,7 @@ mod page_commands;
 mod pages;
 #[path = "../support/ports.rs"]
 mod ports;
+mod quotas;
 mod reload;
 mod sandbox;
 mod schemas;
