@@ -111,7 +111,8 @@ pub struct GoneDigest {
     /// Sum over them, in any order.
     pub sum: u64,
     /// The same sum over the forgotten members; `None` from a version that keeps none.
-    #[serde(default)]
+    /// Only the last field may be omitted, because fields are identified by position.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub forgotten: Option<u64>,
 }
 
@@ -127,7 +128,8 @@ pub struct Gone {
     /// Its description.
     pub meta: Meta,
     /// Whether this is the tombstone of a member that an operator forgot.
-    #[serde(default)]
+    /// Only the last field may be omitted, because fields are identified by position.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub forgotten: bool,
 }
 
