@@ -414,7 +414,11 @@ rules:
         let fault = printed.lines().find(|line| line.contains(&format!(" {place}: ")));
         let words = format!("it is a {kind}, not a regular file; ");
         let hint = fault.and_then(|line| Some(line.split_once(&words)?.1));
-        assert!(hint.is_some_and(|hint| hint.contains("the path of a ")), "{place}: {printed}");
+        let fix = match place {
+            "cluster.keys_file" => "a file created by `tidegate keys generate`",
+            _ => "the path of a readable file",
+        };
+        assert!(hint.is_some_and(|hint| hint.contains(fix)), "{place}: {printed}");
     }
 }
 

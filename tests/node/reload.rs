@@ -131,7 +131,7 @@ async fn an_allow_list_that_was_emptied_lets_nobody_new_in() {
         assert!(!served(world.at(8001)).await, "everybody may connect");
     }
     let error = world.view::<Status>("/api/v1/status").await.config.error.unwrap();
-    assert!(error.contains("access.allow: says nothing"), "{error}");
+    assert!(error.contains("access.allow: is empty"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -57,9 +57,16 @@ rules: [{{ name: web, listen: {listen:?}, protocol: http, routes: [{{ respond: 2
     released(8003).await;
 
     node.drain().await;
-    until("the registry is empty", || async { registered(&node).is_empty() }).await;
-    for port in [8002, 9090, 9900, 9901] {
+    let gossip = [(Tcp, 9090, 1), (Udp, 9090, 1)];
+    until("only the gossip sockets remain", || async { registered(&node) == gossip }).await;
+    for port in [8002, 9900, 9901] {
         released(port).await;
     }
+
+    // The gossip agent runs until the node is dropped.
+    let registry = node.sockets().clone();
+    drop(node);
+    until("the registry is empty", || async { registry.export().unwrap().is_empty() }).await;
+    released(9090).await;
     until("the gossip port is free", || async { UdpSocket::bind((host, 9090)).is_ok() }).await;
 }
