@@ -478,9 +478,9 @@ mod tests {
     }
 
     #[test]
-    fn a_slowed_bucket_has_its_burst_and_a_share_of_its_rate() {
+    fn a_slowed_bucket_has_a_share_of_its_burst_and_rate() {
         let slow = bucket(100.0, 20.0).slowed(0.25);
-        assert_eq!(admitted(slow, 10_000, 10), 250 + 20 - 1);
+        assert_eq!(admitted(slow, 10_000, 10), 250 + 5 - 1);
         let slow = window(20, Duration::from_secs(1)).slowed(0.25);
         assert_eq!(slow.burst(), 5.0);
     }
