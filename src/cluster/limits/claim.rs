@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use super::requests::RequestId;
-use crate::base::Actor;
+use crate::base::{Actor, LimitId};
 use crate::cluster::wire::usage::{ClaimRow, GrantRow};
 use crate::traffic::cluster_api::{TokenOutcome, TokenUse};
 use crate::traffic::{OwnerReply, UsageReport};
@@ -87,6 +87,22 @@ impl Claim {
             retry_at: now,
             report_at: None,
         }
+    }
+
+    /// Adds a request. `report` is the key's current usage on this node.
+    pub(super) fn wait(&mut self, now: Instant, id: RequestId, report: UsageReport) {
+        // While tokens are held, the total may include an admission whose outcome is still queued.
+        if self.held.is_empty() && self.replicated == self.admitted {
+            self.report = report;
+        }
+        self.report.level = report.level;
+        self.waiting.push_back((id, now));
+    }
+
+    /// Continues under the limit's new ID, which has other owners.
+    pub(super) fn rename(&mut self, limit: LimitId) {
+        self.report.limit = limit;
+        self.replicas.clear();
     }
 
     /// Records that a token was passed to a request.

@@ -39,7 +39,12 @@ impl GossipMachine {
             OwnerRequest::Token(_) if self.send_budget.bytes_for_counters(now) == 0 => {
                 self.reply(id, OwnerReply::Nobody);
             }
-            OwnerRequest::Token(report) => self.limit_sync.request_token(now, id, report),
+            OwnerRequest::Token(report) => {
+                // Other requests may have been admitted while this one was queued. With its older
+                // total, the owner would take those admissions for tokens that are still unused.
+                let current = self.deps.usage.report(now, report.limit, report.key);
+                self.limit_sync.request_token(now, id, current.unwrap_or(report));
+            }
             OwnerRequest::Permits { limit, key, cap } => {
                 self.request_permits(now, id, CapKey { limit, key }, cap);
             }

@@ -117,9 +117,10 @@ impl Meter {
         self.burst() - self.level(used, now)
     }
 
-    /// Time left in the current fixed window. Zero for a token bucket.
+    /// Time left in the current fixed window, at least 1 ms. Zero means a token bucket.
     pub fn window_left(&self, now: Ticks) -> Duration {
-        duration(self.until_full(self.full(now), now))
+        let left = duration(self.until_full(self.full(now), now));
+        if self.refills() { left } else { left.max(Duration::from_millis(1)) }
     }
 
     /// Whether a peer that has `window_left` in its current window is in the same window as this
@@ -483,6 +484,13 @@ mod tests {
         assert_eq!(admitted(slow, 10_000, 10), 250 + 5 - 1);
         let slow = window(20, Duration::from_secs(1)).slowed(0.25);
         assert_eq!(slow.burst(), 5.0);
+    }
+
+    #[test]
+    fn the_last_instant_of_a_window_is_not_mistaken_for_the_next_window() {
+        let meter = window(20, Duration::from_secs(1));
+        let left = Duration::from_millis(meter.window_left(SECOND - 1).as_millis() as u64);
+        assert!(meter.same_window(SECOND - 1, left) && !meter.same_window(SECOND + 1, left));
     }
 
     #[test]

@@ -177,10 +177,20 @@ impl Harness {
         (0..self.nodes.len()).filter(|node| accepts(&self.nodes[*node])).collect()
     }
 
-    pub(super) fn request(&mut self, node: usize, client: Client) {
+    /// Starts a request now, and returns a function that passes its query to the cluster later.
+    pub(super) fn delayed_request(
+        &self,
+        node: usize,
+        client: Client,
+    ) -> impl FnOnce(&mut Self) + use<> {
         let (now, limits) = (self.fabric.now, self.nodes[node].routes[client.0]);
         let keys = limits.keys(IpAddr::V4(client.1.into()).into(), |_| None);
-        self.advance((node, client, now), limits.wait(&keys, now), limits.admit(&keys, now));
+        let (request, decision) = (limits.wait(&keys, now), limits.admit(&keys, now));
+        move |harness| harness.advance((node, client, now), request, decision)
+    }
+
+    pub(super) fn request(&mut self, node: usize, client: Client) {
+        self.delayed_request(node, client)(self);
     }
 
     /// Advances the simulation by one step, and passes the owners' replies to their requests.

@@ -271,3 +271,14 @@ fn a_burst_that_one_limit_rejects_consumes_nothing_from_another() {
     }
     assert_eq!((harness.totals.admitted, harness.totals.falsely_rejected), (100, 0));
 }
+
+#[test]
+fn a_request_that_was_queued_while_the_quota_ran_out_is_rejected() {
+    let mut harness = Harness::new(10, LAN, 3, vec![vec![daily_window(3)]]);
+    let delayed = harness.delayed_request(0, (0, 1));
+    (0..3).for_each(|_| harness.request(0, (0, 1)));
+    (0..500).for_each(|_| harness.step());
+    delayed(&mut harness);
+    harness.finish_requests();
+    assert_eq!((harness.totals.admitted, harness.totals.rejected), (3, 1));
+}

@@ -37,6 +37,7 @@ impl LimitSync {
         for (alias, limit) in &catalog.aliases {
             self.merge_tables(now, *alias, *limit, levels);
         }
+        self.claims.rename(&catalog.aliases);
         self.sweep(now, levels);
         self.placed_for_legacy = None;
     }

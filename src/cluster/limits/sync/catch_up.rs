@@ -215,12 +215,12 @@ impl LimitSync {
 
     /// Polls the peers that are not in sync, and probes those that are unresponsive.
     pub(super) fn send_status_requests(&mut self, now: Instant) {
-        if !self.is_active() {
-            return;
-        }
+        let is_active = self.is_active();
         for (peer, status) in &mut self.catch_up.peers {
             if !self.peers.is_responsive(*peer) {
                 status.due.get_or_insert(now);
+            } else if !is_active {
+                continue;
             }
             let is_legacy = self.peers.support(*peer) == Support::Legacy;
             if !is_legacy && status.due.is_some_and(|due| due > now + STATUS_INTERVAL) {

@@ -50,6 +50,21 @@ impl Claims {
         &mut self.open.entry(key).or_insert_with(|| (Claim::new(now, report), None)).0
     }
 
+    /// Moves the claims of limits whose ID has changed. `aliases` maps old IDs to new ones.
+    pub(super) fn rename(&mut self, aliases: &BTreeMap<LimitId, LimitId>) {
+        let renamed = |old: &LimitedKey| Some((*old, (*aliases.get(&old.0)?, old.1)));
+        for (old, new) in self.open.keys().filter_map(renamed).collect::<Vec<_>>() {
+            if !self.open.contains_key(&new)
+                && let Some((mut claim, timer)) = self.open.remove(&old)
+            {
+                timer.map(|at| self.timers.remove(&(at, old)));
+                claim.rename(new.0);
+                self.open.insert(new, (claim, None));
+                self.changed.insert(new);
+            }
+        }
+    }
+
     pub(super) fn postpone(&mut self, stall: Duration) {
         self.open.values_mut().for_each(|(claim, _)| claim.postpone(stall));
     }
@@ -86,9 +101,8 @@ impl LimitSync {
     /// Requests a token for a worker. The reply appears in [`LimitSync::take_replies`].
     pub fn request_token(&mut self, now: Instant, id: RequestId, report: UsageReport) {
         self.detect_stall(now);
-        let claim = self.claims.edit(now, report);
-        claim.report.level = report.level;
-        claim.waiting.push_back((id, now));
+        let report = UsageReport { limit: self.resolve(report.limit.0), ..report };
+        self.claims.edit(now, report).wait(now, id, report);
     }
 
     /// Releases a token that was granted to a request which no longer waits for it.
@@ -110,7 +124,8 @@ impl LimitSync {
     ) {
         let mut outcomes = Vec::new();
         usage.take_outcomes(&mut outcomes);
-        for outcome in outcomes {
+        for mut outcome in outcomes {
+            outcome.report.limit = self.resolve(outcome.report.limit.0);
             let key = (outcome.report.limit, outcome.report.key);
             let authority = self.exact_authority(now, key);
             // An admission that only this node knows about would be lost with it.

@@ -62,12 +62,12 @@ impl LimitSync {
     pub(super) fn expire_reservations(&mut self, now: Instant, levels: &dyn LevelSink) {
         self.reservations.forget_finished(now);
         let overdue = |(_, holder, reservation): &(LimitedKey, Actor, Reservation)| {
-            *holder != self.own && now >= reservation.at + self.peers.timeout(*holder)
+            now >= reservation.at + self.peers.timeout(*holder)
         };
         let overdue: Vec<_> = self.reservations.iter().filter(overdue).collect();
         for (key, holder, reservation) in overdue {
             let Reservation { total, tokens, at, .. } = reservation;
-            if !self.peers.is_responsive(holder) {
+            if holder != self.own && !self.peers.is_responsive(holder) {
                 if let Some(meter) = self.meter(key.0, levels) {
                     self.count_admissions(
                         now,
