@@ -20,7 +20,7 @@ pub(in crate::cli) struct DoctorArgs {
     config: Option<PathBuf>,
     #[command(flatten)]
     node: NodeArgs,
-    /// Print text or JSON
+    /// Choose the output format
     #[arg(long, value_enum, default_value_t = Format::Table, default_value_if("json", "true", "json"))]
     format: Format,
     #[command(flatten)]
