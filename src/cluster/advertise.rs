@@ -1,4 +1,4 @@
-//! The address to advertise, for a node that is bound to all of its addresses.
+//! Selects the address to advertise when a node is bound to a wildcard address.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -15,11 +15,11 @@ use crate::net::{Resolver, has_address};
 /// Target of this file's events, which `log.level` selects.
 const LOG: &str = "tidegate::cluster::shell";
 
-/// Longest time that the start waits for names, when its address depends on them.
+/// Maximum time that startup waits for DNS when the advertised address depends on it.
 const FIRST_RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// This node's address for its peers, and whether it was only guessed: as configured, as bound,
-/// or the source address of the route to the first peer.
+/// Returns the address to advertise, and whether it is only a guess. Prefers the configured
+/// address, then the bound address, then the source address of the route to the first peer.
 pub(super) async fn find_address(
     plan: &ClusterPlan,
     bound: SocketAddr,
@@ -39,7 +39,7 @@ pub(super) async fn find_address(
     if literal.len() < peers.len() && known.is_none_or(|ip| ip.is_loopback()) {
         let seeds = resolve(resolver, peers, RESOLVE_TIMEOUT);
         let seeds = timeout(FIRST_RESOLVE_TIMEOUT, seeds).await.ok();
-        // A name that does not resolve yet may lead to another host.
+        // A name that does not resolve yet may belong to another host.
         let all = seeds.as_ref().is_some_and(|seeds| seeds.failed.is_empty());
         known = seeds.and_then(|seeds| towards(seeds.addresses, port, source_towards));
         known = known.filter(|ip| all || !ip.is_loopback());
@@ -49,15 +49,15 @@ pub(super) async fn find_address(
     }
     // Any private address will do to learn the default route.
     let by_route = source_towards(([10, 255, 255, 255], 9).into());
-    // What a name says may be of another time, or lead here by a translation of addresses.
+    // The host name may resolve to a stale address, or to one that reaches this host by NAT.
     let by_name = own_by_name(resolver).await;
     let by_name = by_name.filter(|ip| by_route.is_some() || has_address((*ip, 0).into()));
     let ip = by_name.or(by_route).unwrap_or_else(|| without_route(plan, bound));
     (SocketAddr::new(ip, port), true)
 }
 
-/// The only address of a machine without a default route. Where it has none or several, the first
-/// peer will show which.
+/// Returns the only address of a host without a default route. If it has none or several, returns
+/// the loopback address, which the first peer will correct.
 fn without_route(plan: &ClusterPlan, bound: SocketAddr) -> IpAddr {
     let private = !(plan.insecure || plan.keys.is_some());
     let addresses = interfaces::addresses();
@@ -74,7 +74,7 @@ fn without_route(plan: &ClusterPlan, bound: SocketAddr) -> IpAddr {
     })
 }
 
-/// The address of this host's own name: container runtimes write it into `/etc/hosts`.
+/// Resolves this host's name, which container runtimes write to `/etc/hosts`.
 async fn own_by_name(resolver: &Resolver) -> Option<IpAddr> {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
     let host = Host::Name(name.trim().into());
@@ -83,8 +83,8 @@ async fn own_by_name(resolver: &Resolver) -> Option<IpAddr> {
     addresses.into_iter().find(|ip| !ip.is_loopback())
 }
 
-/// The one address that others can find a host at which has `addresses`, by the names of their
-/// interfaces; with `private`, none of the open network counts.
+/// Picks the address to advertise from `addresses` (interface name and IP), if there is exactly one
+/// candidate. With `private`, public addresses are excluded.
 pub(super) fn only_address(
     addresses: &[(String, IpAddr)],
     ipv6: bool,
@@ -102,10 +102,10 @@ pub(super) fn only_address(
     }
 }
 
-/// The address by which `peers` reach a node that listens on `port`, by the `source` of the route
-/// to each. One on the loopback only when all peers are there: others could not answer to it. A
-/// peer on the loopback at the node's own port is the node itself, by the name that its host has
-/// for itself.
+/// Returns the address at which `peers` can reach a node that listens on `port`, using the `source`
+/// address of the route to each peer. Returns a loopback address only if all peers are on loopback,
+/// because remote peers could not reply to it. A loopback peer with the same port is skipped: it is
+/// this node, listed under its own host name.
 pub(super) fn towards(
     peers: impl IntoIterator<Item = SocketAddr>,
     port: u16,
@@ -138,7 +138,7 @@ mod tests {
 
     #[test]
     fn a_loopback_address_is_advertised_only_when_all_peers_are_there() {
-        // One network beside the loopback, and nothing else that can be reached.
+        // The host can reach only loopback and one network.
         let source = |peer: SocketAddr| match peer.ip() {
             ip if ip.is_loopback() => Some(IpAddr::from([127, 0, 0, 1])),
             IpAddr::V4(ip) if ip.octets()[0] == 10 => Some(IpAddr::from([10, 0, 0, 5])),

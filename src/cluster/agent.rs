@@ -1,5 +1,5 @@
-//! The agent: it runs the gossip machine on a thread, a socket and a loop of its own. The machine
-//! knows neither.
+//! The agent runs the gossip machine, which does no I/O, on a dedicated thread with its own socket
+//! and event loop.
 
 mod event_loop;
 mod usage_saver;
@@ -50,9 +50,9 @@ pub(super) enum AgentCommand {
     Leaving,
     /// Leave, and report when that is done.
     Leave(oneshot::Sender<()>),
-    /// Ask all peers something, or the one that is named.
+    /// Query all peers, or only the named peer.
     Call { to: Option<NodeName>, question: Vec<u8>, answers: oneshot::Sender<Vec<PeerAnswer>> },
-    /// Have all peers, or the one of this id, send a datagram.
+    /// Request a datagram from all peers, or only from the peer with this ID.
     Ping(Option<NodeId>),
     /// Forget a node that is gone, and report when the member list reflects that.
     Forget(NodeId, oneshot::Sender<()>),
@@ -69,27 +69,27 @@ pub(super) struct Agent {
     pub(super) sync: SyncAt,
     pub(super) status: Arc<AgentStatus>,
     pub(super) members: Publisher<Vec<MemberView>>,
-    /// Shows the workers that the agent runs, and how long their requests wait.
+    /// Tells workers whether the agent is running and how long their requests wait.
     pub(super) clock: Arc<AgentClock>,
     pub(super) votes: Publisher<PublishedVotes>,
     /// Wakes the agent when workers have something urgent.
     pub(super) urgent: Arc<Notify>,
     pub(super) node: NodeId,
-    /// The state as last kept: an agent that starts anew begins with it.
+    /// The last persisted state, from which a restarted agent resumes.
     pub(super) state: Mutex<State>,
     pub(super) state_writer: Option<StateWriter>,
     pub(super) usage_store: Option<UsageStore>,
 }
 
-/// Runs the agent until its channel of commands closes. A panic inside is survived: a new boot
-/// takes the socket over.
+/// Runs the agent until its command channel closes. After a panic, the agent restarts on the same
+/// socket with a new boot ID.
 pub(super) fn run(
     agent: Agent,
     mut commands: Receiver<AgentCommand>,
     mut requests: Receiver<QueuedRequest>,
     ready: SyncSender<io::Result<SocketAddr>>,
 ) {
-    // Workers that fill all processors would keep peers waiting for levels: then a limit is held
+    // If workers saturate all CPUs, peers would receive usage levels late, and so enforce limits
     // late.
     if let Err(error) = raise_thread_priority() {
         tracing::info!(
@@ -197,8 +197,8 @@ impl Agent {
     }
 }
 
-/// Enlarges the receive buffer for bursts, and logs when the system gives less: datagrams beyond it
-/// are lost unseen.
+/// Enlarges the receive buffer for bursts. Logs if the kernel grants less, because datagrams that
+/// overflow the buffer are dropped silently.
 fn enlarge_buffer(socket: &UdpSocket) {
     let socket = socket2::SockRef::from(socket);
     let got = socket.set_recv_buffer_size(RECEIVE_BUFFER).and_then(|()| socket.recv_buffer_size());

@@ -15,30 +15,30 @@ use crate::traffic::{LevelSink, NoCluster, PacerControl, PermitControl, UsageSou
 
 /// Parts of the node that the cluster reads and updates.
 pub struct ClusterDeps {
-    /// Own use of limits.
+    /// Local usage of rate limits.
     pub usage: Arc<dyn UsageSource>,
-    /// Receives what peers used.
+    /// Receives the usage of peers.
     pub levels: Arc<dyn LevelSink>,
-    /// Own permits under caps over the cluster.
+    /// Local permits under cluster-wide concurrency limits.
     pub permits: Arc<dyn PermitControl>,
-    /// Own pacers of bandwidth that all nodes share.
+    /// Local pacers for cluster-wide bandwidth limits.
     pub pacers: Arc<dyn PacerControl>,
-    /// Own verdicts on backends.
+    /// Local health verdicts on backends.
     pub verdicts: Arc<LocalVerdicts>,
-    /// Overrides: what operators changed at runtime.
+    /// Overrides that operators set at run time.
     pub overrides: Arc<Overrides>,
-    /// Own connections in flight, and those of the peers.
+    /// In-flight connection counts of this node and its peers.
     pub loads: Arc<LoadTable>,
-    /// Own circuits of backends, and what the peers say of them.
+    /// Backend circuit breaker states of this node and its peers.
     pub circuits: Arc<CircuitTable>,
-    /// Receives the secrets that seal session tickets: the cluster's where gossip is sealed, else
-    /// this node's.
+    /// Receives the secrets that encrypt session tickets. They are cluster-wide if gossip is
+    /// encrypted, and local otherwise.
     pub tickets: Arc<TicketKeys>,
-    /// Takes what peers ask of this node.
+    /// Receives queries from peers.
     pub questions: QuestionSender,
-    /// Is told who comes and goes.
+    /// Receives membership events.
     pub events: EventSink,
-    /// Digest of the configuration that runs.
+    /// Digest of the running configuration.
     pub config_digest: View<String>,
     /// Resolves seeds.
     pub resolver: Resolver,
@@ -47,7 +47,7 @@ pub struct ClusterDeps {
 }
 
 impl ClusterDeps {
-    /// Dependencies of a node that limits and checks nothing.
+    /// Returns dependencies for a node without limits or health checks.
     pub fn empty(config_digest: View<String>, resolver: Resolver) -> Self {
         ClusterDeps {
             usage: Arc::new(NoCluster),

@@ -1,4 +1,4 @@
-//! The cluster's handle for the rest of the node: started once, read from any thread.
+//! The handle through which the rest of the node uses the cluster, from any thread.
 
 mod error;
 mod start;
@@ -28,21 +28,21 @@ use crate::traffic::OwnerClient;
 
 pub use self::error::ClusterError;
 
-/// This node in its cluster. Dropping it ends the agent without telling the peers, as a crash
-/// would: call [`Cluster::leave`] first.
+/// A handle to this node's cluster membership. Dropping it stops the agent without notifying peers,
+/// as a crash would, so call [`Cluster::leave`] first.
 pub struct Cluster {
     status: Arc<AgentStatus>,
     requests: Arc<RequestQueue>,
     clock: Arc<AgentClock>,
     all_below: usize,
     commands: Option<Sender<AgentCommand>>,
-    /// Calls that may be under way at once.
+    /// Limits the number of concurrent calls to peers.
     calls: Semaphore,
     thread: Option<JoinHandle<()>>,
 }
 
-/// Votes of an agent that has not run for longer, though it runs ten times a second, are ignored:
-/// what it published last would otherwise stand for ever.
+/// The agent normally runs every 100 ms. After this long without running, its published votes are
+/// ignored, because they would otherwise apply forever.
 const SILENT_MS: u64 = 3000;
 
 impl Cluster {
@@ -56,12 +56,12 @@ impl Cluster {
         Arc::new(PeerVotes { status: Arc::clone(&self.status), all_below: self.all_below })
     }
 
-    /// Client by which workers ask the owners of keys for tokens and permits.
+    /// Returns the client that workers use to request tokens and permits from key owners.
     pub fn owner_client(&self) -> Arc<dyn OwnerClient> {
         self.requests.clone()
     }
 
-    /// Whether some peer answered, or none are configured.
+    /// Whether a peer has responded, or no peers are configured.
     pub fn answered(&self) -> bool {
         self.status.answered.load(Ordering::Relaxed)
     }
@@ -71,24 +71,24 @@ impl Cluster {
         *self.status.startup_sync.lock()
     }
 
-    /// Whether the agent's thread works: it does something ten times a second.
+    /// Whether the agent's thread ran recently. It normally runs every 100 ms.
     pub fn is_running(&self) -> bool {
         self.status.silent_ms() <= SILENT_MS
     }
 
-    /// Whether this node rather than its backends is ill: most are down to it while most peers
-    /// disagree.
+    /// Whether this node is unhealthy rather than its backends: it sees most backends as down while
+    /// most peers disagree.
     pub fn impaired(&self) -> bool {
         self.status.impaired.load(Ordering::Relaxed)
     }
 
-    /// Why this node is not let in, while that stands: in words, with the remedy.
+    /// Explains why the cluster currently rejects this node, and how to fix it.
     pub fn fault(&self) -> Option<String> {
         self.status.fault.lock().clone()
     }
 
-    /// Why another process seems to run with this node's id, while it does: in words, with the
-    /// remedy.
+    /// If another process appears to be running with this node's ID, explains why and how to fix
+    /// it.
     pub fn duplicate_id(&self) -> Option<String> {
         self.status.duplicate_id.lock().clone()
     }
@@ -99,23 +99,23 @@ impl Cluster {
         self.status.alone.lock().clone()
     }
 
-    /// The ways to the active peers.
+    /// Returns the connectivity to each active peer.
     pub fn contacts(&self) -> Vec<Contact> {
         self.status.contacts.lock().clone()
     }
 
-    /// Peers that failed, and configured ones that are no members.
+    /// Returns failed peers, and configured peers that are not members.
     pub fn absent(&self) -> Vec<AbsentPeer> {
         self.status.absent.lock().clone()
     }
 
-    /// Seals and opens by another ring from now on; whether it differs from the one before.
+    /// Switches gossip encryption to `ring`, and returns whether the keyring changed.
     ///
     /// # Errors
-    /// It is the ring of another cluster; the one before stays.
+    /// Fails if `ring` belongs to another cluster. The current keyring is kept.
     pub fn rekey(&self, ring: &Arc<Keyring>) -> Result<bool, RingError> {
         let mut current = self.status.ring.lock();
-        // A node that began in plaintext has no session to take over: that waits for a restart.
+        // A node that started in plaintext has no sessions to rekey, so it needs a restart.
         let Some(now) = current.as_mut() else { return Ok(false) };
         if !now.same_cluster(ring) {
             return Err(RingError::OtherSalt);
@@ -140,24 +140,24 @@ impl Cluster {
         metrics
     }
 
-    /// Why the state cannot be written, while that stands.
+    /// Explains why the state currently cannot be written.
     pub fn state_fault(&self) -> Option<String> {
         self.status.state_writer.as_ref().and_then(|writer| writer.fault())
     }
 
-    /// This node's address for its peers; a bound port 0 is resolved.
+    /// Returns the advertised address, with the actual port if port 0 was configured.
     pub fn address(&self) -> GossipAddr {
         GossipAddr(*self.status.address.lock())
     }
 
-    /// Asks all alive peers `question`, or the one that is `to`: their answers, or why there is none,
-    /// by name. Takes [`ANSWER_TIMEOUT`] at most, once it is this call's turn.
+    /// Sends `question` to all live peers, or only to `to`. Returns each peer's response or error,
+    /// by name. Takes at most [`ANSWER_TIMEOUT`], not counting time queued behind other calls.
     pub async fn call_peers(&self, to: Option<&NodeName>, question: Vec<u8>) -> Vec<PeerAnswer> {
         if question.len() > MOST_QUESTION {
             let why = format!("the query is longer than {MOST_QUESTION} bytes");
             return self.unanswered(to, &why);
         }
-        // Never closed.
+        // The semaphore is never closed.
         let _turn = self.calls.acquire().await.ok();
         let (answers, answered) = oneshot::channel();
         let command = AgentCommand::Call { to: to.cloned(), question, answers };
@@ -165,7 +165,7 @@ impl Cluster {
             Some(commands) => commands.send(command).await.is_ok(),
             None => false,
         };
-        // The machine keeps the time; the second more is for an agent that does not run.
+        // The machine enforces the timeout. The extra second covers a stalled agent.
         let answered = timeout(ANSWER_TIMEOUT + Duration::from_secs(1), answered);
         match answered.await {
             Ok(Ok(answers)) if sent => answers,
@@ -173,8 +173,8 @@ impl Cluster {
         }
     }
 
-    /// Sends every peer, or the one of this id, a datagram that it answers by one, which
-    /// [`Cluster::contacts`] shows.
+    /// Pings every peer, or only the peer with this ID. The replies show up in
+    /// [`Cluster::contacts`].
     pub fn ping_peers(&self, to: Option<NodeId>) {
         self.send(AgentCommand::Ping(to));
     }

@@ -1,5 +1,5 @@
-//! The addresses of this host: on the way to a peer, and by its interfaces. Those are read from `/proc` and
-//! not asked for by netlink, which the service's unit does not allow.
+//! This host's addresses, by route and by interface. Interfaces are read from `/proc`, because the
+//! systemd unit does not allow netlink.
 
 use std::collections::HashSet;
 use std::fs;
@@ -12,19 +12,19 @@ pub(super) fn source_towards(peer: SocketAddr) -> Option<IpAddr> {
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
     let socket = UdpSocket::bind((any, 0)).ok()?;
-    // Connecting a UDP socket sends nothing; it only asks for the route.
+    // Connecting a UDP socket sends nothing; it only looks up the route.
     socket.connect(peer).ok()?;
     let source = socket.local_addr().ok()?.ip();
     (!source.is_unspecified()).then_some(source)
 }
 
-/// This host's address on the way to `peer`; `None` where that is this host.
+/// Returns the source address of the route to `peer`, or `None` if `peer` is this host.
 pub(super) fn own_address_towards(peer: SocketAddr) -> Option<IpAddr> {
     source_towards(peer).filter(|ip| *ip != peer.ip())
 }
 
-/// Where others may find this host: the name of each interface that is up, and an address of it. Without
-/// the loopback, and what holds on one link alone.
+/// Returns the name and address of each interface that is up, excluding loopback and link-local
+/// addresses.
 pub(super) fn addresses() -> Vec<(String, IpAddr)> {
     let read =
         |name: &str| fs::read_to_string(format!("/proc/self/net/{name}")).unwrap_or_default();
@@ -39,14 +39,14 @@ pub(super) fn addresses() -> Vec<(String, IpAddr)> {
     found
 }
 
-/// One without a cable, or a bridge that nobody is at, has its address all the same.
+/// Needed because an unplugged interface or an empty bridge keeps its address.
 fn is_up(interface: &str) -> bool {
     let state = fs::read_to_string(format!("/sys/class/net/{interface}/operstate"));
     !state.is_ok_and(|state| state.trim() == "down")
 }
 
-/// An address in each network that this host is in, by its table of routes: the interface, the destination
-/// and the gateway, some flags, … and the mask.
+/// Returns an address in each directly connected network. The columns of `routes` are interface,
+/// destination, gateway and flags, followed by others that are ignored.
 fn neighbours(routes: &str) -> Vec<(String, Ipv4Addr)> {
     const UP: u32 = 1;
     const GATEWAY: u32 = 2;
@@ -67,9 +67,10 @@ fn neighbours(routes: &str) -> Vec<(String, Ipv4Addr)> {
     routes.lines().skip(1).filter_map(neighbour).collect()
 }
 
-/// The lasting addresses of IPv6: `fd000000000000000000000000000005 02 40 00 80 eth0`.
+/// Parses stable global IPv6 addresses from lines such as `fd000000000000000000000000000005 02 40
+/// 00 80 eth0`.
 fn ipv6(addresses: &str) -> Vec<(String, IpAddr)> {
-    /// Temporary, of a failed search for duplicates, deprecated, tentative.
+    /// Address flags: temporary, duplicate address detection failed, deprecated, tentative.
     const PASSING: u32 = 0x01 | 0x08 | 0x20 | 0x40;
     let address = |line: &str| {
         let words: Vec<&str> = line.split_whitespace().collect();
@@ -87,7 +88,7 @@ mod tests {
 
     #[test]
     fn networks_are_read_as_the_kernel_writes_them() {
-        // A default route, two networks, a route through a gateway, and what holds on one link alone.
+        // A default route, two networks, a gateway route, a link-local route and a host route.
         let words = |[a, b, c, d]: [u8; 4]| format!("{:08X}", u32::from_ne_bytes([a, b, c, d]));
         let line = |interface: &str, to, flags: u32| {
             format!(

@@ -27,48 +27,48 @@ use crate::traffic::{
 /// A machine's configuration and its node's state when it starts.
 #[derive(Clone, Debug)]
 pub struct Setup {
-    /// This node and this start of it; the node id must not be 0.
+    /// The node ID and boot ID. The node ID must not be 0.
     pub actor: Actor,
-    /// Its name.
+    /// Name of the node.
     pub name: NodeName,
     /// Label of the cluster.
     pub label: String,
     /// Gossip address that peers send to.
     pub address: SocketAddr,
-    /// Whether that is a guess, which the first peer may correct.
+    /// Whether `address` is a guess, which the first peer may correct.
     pub guessed: bool,
-    /// Address of its push/pull listener.
+    /// Address of the push/pull listener.
     pub sync: Option<SyncAt>,
-    /// Version of the program.
+    /// Version of the binary.
     pub version: String,
-    /// Digest of its configuration.
+    /// Digest of the node's configuration.
     pub digest: String,
     /// Whether seeds are configured.
     pub seeds: bool,
     /// Kind of network between the nodes.
     pub profile: Profile,
-    /// Bytes per second it may send.
+    /// Maximum send rate, in bytes per second.
     pub traffic_cap: u64,
     /// Whether public addresses may be used although gossip is plaintext.
     pub public: bool,
-    /// Keys that seal gossip; without, it is plaintext.
+    /// Gossip encryption keys. Without them, gossip is plaintext.
     pub keys: Option<Arc<Keyring>>,
-    /// With keys: until then plaintext is accepted and sent as well, milliseconds since 1970.
+    /// A node with keys also accepts and sends plaintext until this time, in Unix milliseconds.
     pub plaintext_until: u64,
-    /// The wall clock, milliseconds since 1970.
+    /// Wall-clock time, in Unix milliseconds.
     pub unix_ms: u64,
-    /// Seed of everything random but the ids.
+    /// Seed for all random values except IDs.
     pub seed: u64,
     /// State saved by the previous run.
     pub state: State,
-    /// Longest time between two reports of a limited key that changes.
+    /// Maximum interval between reports for a rate limit key whose usage is changing.
     pub interval: Duration,
-    /// How long a secret of session tickets seals.
+    /// How long a session ticket secret is used for encryption.
     pub ticket_span: Duration,
 }
 
 impl Setup {
-    /// A node without seeds, everything else at its default.
+    /// Creates a default setup without seeds.
     pub fn new(actor: Actor, name: NodeName, address: SocketAddr) -> Self {
         Setup {
             actor,
@@ -94,40 +94,40 @@ impl Setup {
     }
 }
 
-/// This host's address on the way to another machine; `None` where the address is its own.
+/// Returns the source address of the route to a peer, or `None` if the peer is on this host.
 pub type WayTo = Arc<dyn Fn(SocketAddr) -> Option<IpAddr> + Send + Sync>;
 
 /// Parts of the node that the machine reads and updates.
 #[derive(Clone)]
 pub struct MachineDeps {
-    /// Own use of limits.
+    /// Local usage of rate limits.
     pub usage: Arc<dyn UsageSource>,
-    /// Receives what peers used.
+    /// Receives the usage of peers.
     pub levels: Arc<dyn LevelSink>,
-    /// Own permits under caps over the cluster.
+    /// Local permits under cluster-wide concurrency limits.
     pub permits: Arc<dyn PermitControl>,
-    /// Own pacers of bandwidth that all nodes share.
+    /// Local pacers for cluster-wide bandwidth limits.
     pub pacers: Arc<dyn PacerControl>,
-    /// Own verdicts.
+    /// Local health verdicts on backends.
     pub verdicts: Arc<LocalVerdicts>,
-    /// Overrides: what operators changed at runtime.
+    /// Overrides that operators set at run time.
     pub overrides: Arc<Overrides>,
-    /// Own connections in flight, and those of the peers.
+    /// In-flight connection counts of this node and its peers.
     pub loads: Arc<LoadTable>,
-    /// Own circuits of backends, and what the peers say of them.
+    /// Backend circuit breaker states of this node and its peers.
     pub circuits: Arc<CircuitTable>,
-    /// Receives the secrets that seal session tickets.
+    /// Receives the secrets that encrypt session tickets.
     pub tickets: Arc<TicketKeys>,
-    /// Is told who comes and goes.
+    /// Receives membership events.
     pub events: EventSink,
     /// Source of new secrets.
     pub random: RandomSource,
-    /// By which address other machines find this one.
+    /// Looks up the address at which another host can reach this one.
     pub way_to: WayTo,
 }
 
 impl MachineDeps {
-    /// Dependencies of a node that limits and checks nothing, and has no secrets.
+    /// Returns dependencies for a node without limits, health checks or secrets.
     pub fn empty() -> Self {
         MachineDeps {
             usage: Arc::new(NoCluster),
@@ -149,13 +149,13 @@ impl MachineDeps {
 /// An event for the machine.
 #[derive(Clone, Debug)]
 pub enum Input<'a> {
-    /// Time went by.
+    /// Time has passed.
     Tick,
-    /// A datagram came in.
+    /// A datagram arrived.
     Datagram {
-        /// Where it was sent from.
+        /// The source address.
         from: SocketAddr,
-        /// All of it.
+        /// The complete datagram.
         bytes: &'a [u8],
     },
     /// An event of a stream.
@@ -165,48 +165,48 @@ pub enum Input<'a> {
         /// The event.
         event: StreamEvent<'a>,
     },
-    /// The node asks its peers something; their answers are one [`Output::Answers`].
+    /// Query peers. The responses are returned in one [`Output::Answers`].
     Call {
-        /// The caller's id of it.
+        /// ID chosen by the caller.
         call: CallId,
-        /// Only the peer of this name; `None`: all.
+        /// The peer to query, or `None` for all peers.
         to: Option<&'a NodeName>,
-        /// What is asked, at most [`crate::cluster::calls::MOST_QUESTION`] bytes.
+        /// The query, at most [`crate::cluster::calls::MOST_QUESTION`] bytes.
         question: &'a [u8],
     },
-    /// Peers are to send this node a datagram each, as an answer to one: the one of this id, or all.
+    /// Ping the peer with this ID, or all peers. Each replies with a datagram.
     Ping(Option<NodeId>),
-    /// The node's answer to [`Output::Question`].
+    /// The node's response to [`Output::Question`].
     Answer {
-        /// The stream of the question.
+        /// The stream that carried the query.
         stream: StreamId,
-        /// The answer; `None`: there is none.
+        /// The response, or `None` if the node cannot provide one.
         answer: Option<&'a [u8]>,
     },
-    /// Usage or permits changed so much that peers should know at once.
+    /// Usage or permits changed enough that peers should be told immediately.
     Urgent,
     /// A worker's request; its reply is one [`Output::Reply`].
     Request {
-        /// The caller's id of it, never used twice.
+        /// Unique ID chosen by the caller.
         id: RequestId,
         /// The request.
         request: OwnerRequest,
     },
     /// The seeds' addresses, requested by [`Output::Resolve`].
     Seeds(Vec<SocketAddr>),
-    /// Seeds that have no addresses, in words; comes before the addresses of the others.
+    /// Error messages for seeds that did not resolve. Precedes the addresses of the other seeds.
     Unresolved(Vec<String>),
-    /// The wall clock was set, to so many milliseconds since 1970.
+    /// The wall clock was set to this time, in Unix milliseconds.
     Clock(u64),
     /// The configuration changed.
     Digest(String),
-    /// The keys changed; of no consequence for a node that began without.
+    /// The keys changed. Ignored by a node that started without keys.
     Keys(Arc<Keyring>),
-    /// The address that peers send to, when it is known only now.
+    /// The advertised address, if it was determined after startup.
     Address(SocketAddr),
     /// An operator wants the cluster to stop expecting this failed or departed node.
     Forget(NodeId),
-    /// This node is about to leave: peers are to know.
+    /// Announce to peers that this node is about to leave.
     Leaving,
     /// This node leaves now.
     Leave,
@@ -215,18 +215,18 @@ pub enum Input<'a> {
 /// An event of a push/pull stream.
 #[derive(Clone, Debug)]
 pub enum StreamEvent<'a> {
-    /// A peer opened it.
+    /// A peer opened the stream.
     Accepted {
         /// The peer's address.
         from: SocketAddr,
     },
-    /// A peer tried to open it, and there was no room.
+    /// An incoming connection was rejected for lack of capacity.
     Rejected,
-    /// The connection that this node opened stands.
+    /// The outgoing connection is established.
     Connected,
-    /// Bytes came in.
+    /// Bytes arrived.
     Bytes(&'a [u8]),
-    /// It ended, and why.
+    /// The stream closed for the given reason.
     Closed(&'a str),
 }
 
@@ -235,30 +235,30 @@ pub enum StreamEvent<'a> {
 pub enum Output {
     /// Send a datagram.
     Send {
-        /// Where to.
+        /// The destination address.
         to: SocketAddr,
-        /// All of it.
+        /// The complete datagram.
         bytes: Vec<u8>,
     },
     /// Open a stream; its events come as [`Input::Stream`].
     Connect {
-        /// Its id from now on.
+        /// ID of the new stream.
         stream: StreamId,
-        /// Where to.
+        /// The destination address.
         to: SocketAddr,
     },
     /// Send bytes over a stream.
     Write {
         /// The stream.
         stream: StreamId,
-        /// All of them.
+        /// The bytes to send.
         bytes: Vec<u8>,
     },
-    /// End a stream; no event of it is wanted any more.
+    /// Close a stream and report no further events for it.
     Close {
         /// The stream.
         stream: StreamId,
-        /// Once all is sent and received; else at once.
+        /// Whether to finish sending and receiving first, instead of closing immediately.
         graceful: bool,
     },
     /// Resolve the seeds again; the reply is [`Input::Seeds`].
@@ -274,20 +274,20 @@ pub enum Output {
         /// The reply.
         reply: OwnerReply,
     },
-    /// A peer asks this node something; the reply is one [`Input::Answer`].
+    /// A query from a peer. The reply is one [`Input::Answer`].
     Question {
         /// The peer's stream.
         stream: StreamId,
-        /// What it asks.
+        /// The query.
         question: Vec<u8>,
     },
-    /// What came of a call.
+    /// The results of a call.
     Answers {
-        /// Its id.
+        /// ID of the call.
         call: CallId,
-        /// Of each peer that was asked, by name.
+        /// The result for each queried peer, by name.
         answers: Vec<PeerAnswer>,
     },
-    /// [`super::machine::GossipMachine::state`] changed in a way that should outlive this process.
+    /// [`super::machine::GossipMachine::state`] changed and should be persisted.
     Persist,
 }

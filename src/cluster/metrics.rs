@@ -6,40 +6,40 @@ use super::limits::requests::RequestCounts;
 use super::wire::reason::Drops;
 use super::wire::{Kind, Reason};
 
-/// Permits under caps over the cluster.
+/// Metrics for the permits of cluster-wide concurrency limits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PermitMetrics {
-    /// Keys of which this node holds or wants permits, now.
+    /// Keys for which this node currently holds or wants permits.
     pub claimed: u64,
-    /// Keys of which this node lends permits, now.
+    /// Keys for which this node currently lends permits.
     pub booked: u64,
-    /// Keys whose bandwidth this node splits, now.
+    /// Keys whose bandwidth this node currently divides.
     pub split: u64,
     /// Permits lent as an owner.
     pub lent: u64,
-    /// Holders asked to give back.
+    /// Requests sent to holders to return permits.
     pub recalled: u64,
-    /// Times that a holder was answered that a key is full.
+    /// Replies telling a holder that a key is at its limit.
     pub full: u64,
-    /// Reports of keys that this node had no room for.
+    /// Reports discarded because the table was full.
     pub crowded: u64,
 }
 
 /// Push/pulls since start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PushPullMetrics {
-    /// Calls of this node that were done.
+    /// Outgoing exchanges that completed.
     pub called: u64,
-    /// Calls of this node that failed.
+    /// Outgoing exchanges that failed.
     pub failed: u64,
-    /// Peers' calls that were done.
+    /// Incoming exchanges that completed.
     pub answered: u64,
-    /// Calls of peers, or of strangers, that failed.
+    /// Incoming exchanges that failed, including those from non-members.
     pub unanswered: u64,
 }
 
 impl PushPullMetrics {
-    /// With the labels of their role and result.
+    /// Returns each count with its role and result labels.
     pub fn labelled(&self) -> Vec<([&'static str; 2], u64)> {
         vec![
             (["caller", "done"], self.called),
@@ -50,7 +50,7 @@ impl PushPullMetrics {
     }
 }
 
-/// Counters since start and gauges of now.
+/// Counters since startup, and current gauge values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterMetrics {
     /// Datagrams and bytes sent, by type.
@@ -61,33 +61,33 @@ pub struct ClusterMetrics {
     pub dropped: Vec<(&'static str, u64)>,
     /// Whether datagrams are authenticated.
     pub authenticated: bool,
-    /// Names of this node's keys, the one that seals first; none in plaintext.
+    /// Numbers of this node's keys, primary key first. Empty if gossip is plaintext.
     pub keys: Vec<u8>,
-    /// Boots of peers that passed their challenge.
+    /// Peer processes that passed the challenge.
     pub boots: u64,
-    /// Node ids that two processes use at once.
+    /// Node IDs that two running processes share.
     pub duplicate_ids: u64,
-    /// Reporters of the keys that this node owns or backs up, key by key.
+    /// Rows in the owner tables, one per key and reporting node.
     pub owned_rows: u64,
     /// Keys that this node owns or backs up.
     pub owned_keys: u64,
-    /// Reports of keys that this node had no room for as their owner.
+    /// Usage reports discarded because an owner table was full.
     pub owner_untracked: u64,
-    /// Times that an owner did not answer and its backup took over.
+    /// Times that a backup took over because an owner did not respond.
     pub owner_failovers: u64,
-    /// Reports of keys sent to owners and backups.
+    /// Usage reports sent to owners and backups.
     pub reports: u64,
-    /// Of them, sent again for want of an answer.
+    /// Usage reports resent because no reply arrived.
     pub reports_resent: u64,
-    /// The usual time from a report to the owner's answer, of the slowest owner.
+    /// Typical time from a report to its reply, for the slowest owner.
     pub owner_rtt: Duration,
-    /// The usual time until a peer answers a probe, of the slowest peer.
+    /// Typical probe round-trip time of the slowest peer.
     pub probe_rtt: Duration,
     /// Alive members whose configuration digest is known and differs from this node's.
     pub drifted: u64,
-    /// Local health score, 0 is good, 8 worst.
+    /// Local health score, from 0 (healthy) to 8.
     pub health_score: u64,
-    /// Times that the traffic cap held something back.
+    /// Times that the traffic cap delayed gossip.
     pub throttled: u64,
     /// Updates that are still being spread.
     pub backlog: u64,
@@ -95,26 +95,26 @@ pub struct ClusterMetrics {
     pub alive: u64,
     /// Whether this node has peers and receives nothing from them.
     pub alone: bool,
-    /// Pairs of alive nodes with one name, and claims of other nodes on this node's address that
-    /// stand.
+    /// Pairs of live nodes with the same name, plus current claims by other nodes on this node's
+    /// address.
     pub duplicates: u64,
-    /// Panics that the agent survived by a new start.
+    /// Restarts of the agent after a panic or socket failure.
     pub restarts: u64,
     /// Milliseconds since the agent last ran; it runs several times a second.
     pub silent_ms: u64,
-    /// Caps over the cluster.
+    /// Cluster-wide concurrency limits.
     pub permits: PermitMetrics,
-    /// Requests of workers to the owners of keys.
+    /// Worker requests to key owners.
     pub requests: RequestCounts,
-    /// Requests that were not taken, because too many were waiting for the agent.
+    /// Requests rejected because too many were waiting for the agent.
     pub requests_crowded: u64,
-    /// Requests that ended because the agent stood still.
+    /// Requests that failed because the agent stalled.
     pub requests_stuck: u64,
-    /// Overrides held, those that are over included.
+    /// Stored overrides, including those that have ended.
     pub overrides: u64,
-    /// Overrides that found no room.
+    /// Overrides rejected because the store was full.
     pub overrides_refused: u64,
-    /// Writes of the state directory that went well, and that failed.
+    /// Successful and failed writes to the state directory.
     pub state_writes: (u64, u64),
     /// Push/pulls.
     pub push_pulls: PushPullMetrics,
@@ -123,10 +123,10 @@ pub struct ClusterMetrics {
 /// One more than the highest number of a kind.
 const KINDS: usize = 16;
 
-/// Datagrams by type, in both directions, and what was dropped.
+/// Counts of sent and received datagrams by type, and of dropped datagrams.
 #[derive(Clone, Debug, Default)]
 pub struct DatagramCounts {
-    /// By the kind's number; some numbers have no kind.
+    /// Indexed by the kind's number. Some numbers are unused.
     sent: [(u64, u64); KINDS],
     received: [(u64, u64); KINDS],
     /// Dropped, by reason.
@@ -134,29 +134,29 @@ pub struct DatagramCounts {
 }
 
 impl DatagramCounts {
-    /// One datagram out.
+    /// Counts a sent datagram.
     pub fn sent(&mut self, kind: Kind, bytes: usize) {
         add(&mut self.sent[kind as usize], bytes);
     }
 
-    /// Frames of a stream out, of so many bytes together.
+    /// Counts sent stream frames, where `bytes` is their total size.
     pub fn sent_frames(&mut self, frames: usize, bytes: usize) {
         let (count, all) = &mut self.sent[Kind::PushPull as usize];
         *count += frames as u64;
         *all += bytes as u64;
     }
 
-    /// One datagram in.
+    /// Counts a received datagram.
     pub fn received(&mut self, kind: Kind, bytes: usize) {
         add(&mut self.received[kind as usize], bytes);
     }
 
-    /// One datagram that is dropped.
+    /// Counts a dropped datagram.
     pub fn drop(&mut self, reason: Reason) {
         self.dropped.count(reason);
     }
 
-    /// Bytes sent of `kind`, and of how many datagrams: (datagrams, bytes).
+    /// Returns the number of datagrams and bytes sent of `kind`.
     pub fn sent_of(&self, kind: Kind) -> (u64, u64) {
         self.sent[kind as usize]
     }
@@ -166,7 +166,7 @@ impl DatagramCounts {
         self.sent.iter().map(|(_, bytes)| bytes).sum()
     }
 
-    /// Sent and received, with the labels of their kinds.
+    /// Returns the sent and received counts, labelled by kind.
     pub fn labelled(&self) -> [Vec<(&'static str, u64, u64)>; 2] {
         [&self.sent, &self.received].map(|side| {
             let labelled = |kind: &Kind| {

@@ -53,5 +53,5 @@ pub use plan::{ClusterPlan, Keys, SyncAt};
 pub use profile::Profile;
 pub use transport::public_ip::is_public;
 
-/// Most members of a cluster; joins beyond are refused and counted.
+/// Maximum cluster size. Further joins are rejected and counted.
 pub const MOST_MEMBERS: usize = 4096;

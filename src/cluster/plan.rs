@@ -1,4 +1,4 @@
-//! The plan of a node's cluster: what the configuration says of it.
+//! A node's validated cluster configuration.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -9,47 +9,48 @@ use super::transport::keyring::Keyring;
 use crate::base::{Endpoint, NodeName};
 use crate::health::ALL_BELOW;
 
-/// The `cluster:` section, checked and with its defaults.
+/// The `cluster:` section, validated and with defaults applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterPlan {
     /// Address that gossip is bound to (UDP).
     pub bind: SocketAddr,
-    /// Address for peers, when it is not `bind`.
+    /// Address to advertise, if it differs from `bind`.
     pub advertise: Option<SocketAddr>,
     /// Address that push/pull is bound to (TCP).
     pub sync: SocketAddr,
-    /// Seeds, resolved anew each time.
+    /// Seeds, which are resolved again on each use.
     pub peers: Vec<Endpoint>,
-    /// Default: host name and gossip port.
+    /// Name of the node. Defaults to the host name and gossip port.
     pub node_name: NodeName,
     /// Gossip of clusters with other labels is dropped.
     pub label: String,
     /// Settings for the network between the nodes.
     pub profile: Profile,
-    /// Gossip and counters, bytes per second sent by this node.
+    /// Maximum send rate for gossip and counters, in bytes per second.
     pub traffic_cap: u64,
     /// Plaintext gossip is allowed on public networks.
     pub insecure: bool,
-    /// Directory for the state that outlives the process.
+    /// Directory for state that persists across restarts.
     pub state_dir: Option<PathBuf>,
-    /// Up to so many nodes all of them check all backends; more share the checks out.
+    /// Up to this many nodes, every node checks every backend. Larger clusters divide the checks.
     pub probe_all_below: usize,
-    /// Keys that seal gossip; without, it is plaintext.
+    /// Gossip encryption keys. Without them, gossip is plaintext.
     pub keys: Option<Keys>,
-    /// With keys: until then plaintext of nodes without keys is accepted, milliseconds since 1970.
+    /// A node with keys accepts plaintext from nodes without keys until this time, in Unix
+    /// milliseconds.
     pub plaintext_until: Option<u64>,
 }
 
-/// The file of the keys, and what was read from it.
+/// The keys file and its contents.
 #[derive(Clone, Debug)]
 pub struct Keys {
-    /// Read again when it changes.
+    /// Path of the file, which is reloaded when it changes.
     pub file: PathBuf,
-    /// As last read.
+    /// The keyring as last read.
     pub ring: Arc<Keyring>,
 }
 
-/// Keys may change while a node runs, so they are no other plan.
+/// Compares only the path, because keys may change at run time without changing the plan.
 impl PartialEq for Keys {
     fn eq(&self, other: &Self) -> bool {
         self.file == other.file
@@ -58,19 +59,19 @@ impl PartialEq for Keys {
 
 impl Eq for Keys {}
 
-/// Address of push/pull for peers, relative to that of gossip.
+/// The advertised push/pull address, relative to the gossip address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SyncAt {
-    /// The same.
+    /// The gossip address.
     Gossip,
-    /// The same, but for the port.
+    /// The gossip IP address with a different port.
     Port(u16),
-    /// Another one.
+    /// A separate address.
     At(SocketAddr),
 }
 
 impl SyncAt {
-    /// From the address that push/pull is bound to, and that of `gossip`.
+    /// Derives the value from the bind addresses of push/pull (`bound`) and `gossip`.
     pub fn new(bound: SocketAddr, gossip: SocketAddr) -> SyncAt {
         if bound == gossip {
             SyncAt::Gossip
@@ -81,7 +82,7 @@ impl SyncAt {
         }
     }
 
-    /// The address, for a node whose gossip goes to `advertised`.
+    /// Returns the push/pull address of a node whose gossip address is `advertised`.
     pub fn beside(self, advertised: SocketAddr) -> SocketAddr {
         match self {
             SyncAt::Gossip => advertised,
@@ -92,7 +93,7 @@ impl SyncAt {
 }
 
 impl ClusterPlan {
-    /// A node of the default cluster at `bind`, without seeds.
+    /// Creates a plan for a node of the default cluster at `bind`, without seeds.
     pub fn new(bind: SocketAddr, node_name: NodeName) -> Self {
         ClusterPlan {
             bind,
@@ -123,7 +124,7 @@ mod tests {
                 [bound, gossip, advertised].map(|address| address.parse().unwrap());
             SyncAt::new(bound, gossip).beside(advertised).to_string()
         };
-        // Behind a translation of addresses and ports, push/pull takes the same way as gossip.
+        // Behind NAT with port translation, push/pull uses the same mapping as gossip.
         assert_eq!(at("0.0.0.0:9090", "0.0.0.0:9090", "1.2.3.4:7000"), "1.2.3.4:7000");
         assert_eq!(at("0.0.0.0:9091", "10.0.0.1:9090", "10.0.0.1:9090"), "10.0.0.1:9091");
         assert_eq!(at("10.0.0.1:9091", "10.0.0.1:9090", "1.2.3.4:7000"), "1.2.3.4:9091");

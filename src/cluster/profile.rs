@@ -1,5 +1,5 @@
-//! Profiles of networks: foca's settings, and the times that follow from them. Measured; see
-//! `docs/internals/cluster.md` for the results.
+//! Network profiles: foca's settings and the timeouts derived from them. See
+//! `docs/internals/cluster.md` for the measurements behind them.
 
 use std::num::{NonZeroU8, NonZeroU32, NonZeroUsize};
 use std::time::Duration;
@@ -14,15 +14,15 @@ const REMEMBER_DOWN: Duration = Duration::from_secs(600);
 /// The network between the nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Profile {
-    /// One site: answers come within a few milliseconds.
+    /// A single site, with round trips of a few milliseconds.
     #[default]
     Lan,
-    /// Sites apart: answers take a tenth of a second and more, and a route may fail for seconds.
+    /// Multiple sites, with round trips of 100 ms or more and routes that may fail for seconds.
     Wan,
 }
 
 impl Profile {
-    /// Its name in the configuration.
+    /// Returns the profile's name in the configuration.
     pub fn label(self) -> &'static str {
         match self {
             Profile::Lan => "lan",
@@ -51,13 +51,13 @@ impl Profile {
                 periodic_gossip: every(100, ONE.saturating_add(2)),
                 ..common
             },
-            // foca's own pace of gossip (500 ms, to four); its probes (every 5 s, 30 s to refute,
-            // more in larger clusters) would show a death after 40 s.
+            // Keeps foca's default gossip rate (every 500 ms, to 4 members). Its default probing
+            // (every 5 s, with 30 s or more to refute) would take 40 s to detect a failure.
             Profile::Wan => common,
         }
     }
 
-    /// Between two probes; half of it is left for the direct answer, half for the detours.
+    /// Interval between probes. Half is for the direct reply and half for indirect probes.
     pub fn probe_period(self) -> Duration {
         match self {
             Profile::Lan => Duration::from_millis(500),
@@ -65,7 +65,7 @@ impl Profile {
         }
     }
 
-    /// How long a suspect has to refute, at any number of nodes.
+    /// Time that a suspect has to refute the suspicion, regardless of cluster size.
     pub fn suspect(self) -> Duration {
         match self {
             Profile::Lan => Duration::from_millis(1500),
@@ -73,17 +73,17 @@ impl Profile {
         }
     }
 
-    /// How long it has at most while this node doubts its own health.
+    /// Maximum suspicion timeout while this node's local health is poor.
     pub fn patience(self) -> Duration {
         4 * self.suspect()
     }
 
-    /// Failed probes further apart than this do not add up to such a doubt.
+    /// Failed probes further apart than this do not accumulate in the local health score.
     pub fn memory(self) -> Duration {
         10 * self.probe_period()
     }
 
-    /// From a node's death to when all peers know of it, with datagrams lost on the way.
+    /// Time until all peers know that a node has failed, allowing for packet loss.
     pub fn death_is_known(self) -> Duration {
         4 * self.probe_period() + 4 * self.suspect()
     }
@@ -95,8 +95,8 @@ fn every(ms: u64, num_members: NonZeroUsize) -> Option<PeriodicParams> {
     Some(PeriodicParams { frequency: Duration::from_millis(ms), num_members })
 }
 
-/// How often an update is sent: foca's own 2, 4, 8 at 3, 10, 100 nodes leave events that never
-/// reach all members.
+/// Number of times that an update is sent. With foca's defaults (2, 4 and 8 for 3, 10 and 100
+/// nodes), some updates never reach all members.
 pub fn transmissions(nodes: usize) -> NonZeroU8 {
     let wanted = 4.0 * ((nodes + 1) as f64).log10().ceil();
     NonZeroU8::MIN.saturating_add((wanted as u8).max(10) - 1)

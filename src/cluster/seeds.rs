@@ -1,4 +1,4 @@
-//! The addresses of the configured peers, by which a node finds its cluster.
+//! Resolves the configured peers, through which a node finds its cluster.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -8,23 +8,23 @@ use tokio::time::timeout;
 use crate::base::Endpoint;
 use crate::net::Resolver;
 
-/// Names that resolve within this time are used without a wait for the others.
+/// Names that resolve within this time are used without waiting for the others.
 pub(super) const RESOLVE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Longest time that a name may take to resolve: each name server that is silent is waited for.
+/// Maximum time to resolve a name, long enough for each unresponsive name server to time out.
 pub(super) const LONGEST_RESOLVE: Duration = Duration::from_secs(60);
 
 /// Addresses of the configured peers.
 #[derive(Debug, Default)]
 pub(super) struct Seeds {
     pub(super) addresses: Vec<SocketAddr>,
-    /// In words, why the other names do not resolve.
+    /// Error messages for the names that did not resolve.
     pub(super) failed: Vec<String>,
-    /// Some took too long, and are waited for.
+    /// Whether any lookup timed out.
     pub(super) late: bool,
 }
 
-/// All addresses of all peers; what does not resolve `within` this time is left out and tried again
-/// next time.
+/// Resolves all peers. A name that does not resolve `within` the timeout is omitted, and retried on
+/// the next call.
 pub(super) async fn resolve(resolver: &Resolver, peers: &[Endpoint], within: Duration) -> Seeds {
     let mut lookups = Vec::new();
     for peer in peers.iter().cloned() {

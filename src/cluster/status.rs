@@ -1,4 +1,4 @@
-//! Status of the agent: it publishes this, and any thread reads it.
+//! Status that the agent publishes for other threads to read.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -24,18 +24,18 @@ pub(super) struct AgentStatus {
     pub(super) fault: Mutex<Option<String>>,
     pub(super) duplicate_id: Mutex<Option<String>>,
     pub(super) alone: Mutex<Option<String>>,
-    /// The ways to the active peers.
+    /// Connectivity to each active peer.
     pub(super) contacts: Mutex<Vec<Contact>>,
-    /// Peers that should be there and are no members.
+    /// Expected peers that are not members.
     pub(super) absent: Mutex<Vec<AbsentPeer>>,
-    /// Keys of gossip now; an agent that starts anew begins with them.
+    /// The current gossip keys, which a restarted agent also uses.
     pub(super) ring: Mutex<Option<Arc<Keyring>>>,
     pub(super) address: Mutex<SocketAddr>,
     pub(super) answered: AtomicBool,
     pub(super) startup_sync: Mutex<StartupSync>,
     pub(super) impaired: AtomicBool,
     pub(super) restarts: AtomicU64,
-    /// Whether the state is written, when there is a directory for it.
+    /// Status of state writes, if there is a state directory.
     pub(super) state_writer: Option<Arc<WriterStatus>>,
     /// When the agent last ran, milliseconds after `began`.
     pub(super) ran: AtomicU64,
@@ -58,6 +58,6 @@ impl AgentStatus {
 pub(super) struct PublishedVotes {
     /// Nodes that share the checks, this one first.
     pub(super) checking: Arc<[NodeId]>,
-    /// Votes by backend's id.
+    /// Votes by backend ID.
     pub(super) votes: HashMap<u64, Vec<Vote>>,
 }

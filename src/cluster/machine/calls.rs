@@ -1,4 +1,4 @@
-//! Calls inside the machine. A call is a push/pull stream that ends after its second turn:
+//! Calls to peers. A call is a push/pull stream that ends after its second turn:
 //!
 //! ```text
 //!   caller                                   called
@@ -6,9 +6,9 @@
 //!     │◀──────── digest, pieces of the answer ──│   second
 //! ```
 //!
-//! A node of a version without calls skips the question and answers as ever, by which the caller
-//! knows. Who answers is the node above: the machine hands the question out
-//! ([`Output::Question`]) and goes on; the answer comes back as an input.
+//! A node whose version does not support calls skips the query and responds as in a normal
+//! push/pull, which the caller detects. The machine does not respond to queries itself: it emits
+//! [`Output::Question`] and continues, and the response arrives later as an input.
 
 use std::net::SocketAddr;
 use std::time::Instant;
@@ -24,12 +24,12 @@ use crate::cluster::transport::push_pull::StreamId;
 use crate::cluster::wire::Kind;
 use crate::cluster::wire::records::{AnswerPart, MOST_PIECE, Question, Record};
 
-/// Most questions of peers that wait for their answers at once, and of one peer.
+/// Maximum number of pending queries from peers, in total and per peer.
 const MOST_ANSWERING: usize = 32;
 const MOST_OF_ONE: usize = 4;
 
 impl GossipMachine {
-    /// Asks all active members but this one, or the one that is `to`.
+    /// Queries all active peers, or only `to`.
     pub(super) fn call_peers(
         &mut self,
         now: Instant,
@@ -64,7 +64,7 @@ impl GossipMachine {
         self.finish_call_if_complete(call);
     }
 
-    /// Sends active members, or the one that is `to`, a datagram that every version answers by one.
+    /// Sends all active peers, or only `to`, a datagram that every version replies to.
     pub(super) fn ping_peers(&mut self, now: Instant, to: Option<NodeId>) {
         let ask = Record::PullMeta.bytes();
         for peer in self.peers() {
@@ -79,15 +79,16 @@ impl GossipMachine {
         self.sessions.is_some() || self.setup.public || !is_public(at.ip())
     }
 
-    /// The first turn of a call.
+    /// Builds the first turn of a call.
     pub(super) fn question_turn(&self, call: &PeerCall) -> Vec<Vec<u8>> {
-        // A node without calls expects a digest, and compares states as ever.
+        // A node without call support expects a digest, and compares state as usual.
         let digest = Record::StateDigest(self.state_digest());
         let question = Record::Question(Question { question: call.query.clone() });
         vec![digest.bytes(), question.bytes()]
     }
 
-    /// A peer's question is whole: the node is to answer it, if it has time.
+    /// Passes a peer's complete query to the node. If too many queries are pending, responds with
+    /// "busy" instead and returns false.
     pub(super) fn hand_out(
         &mut self,
         now: Instant,
@@ -109,9 +110,9 @@ impl GossipMachine {
         true
     }
 
-    /// The node's answer to a peer's question; `None`: it gives none.
+    /// Sends the node's response to a peer's query. `None` is sent as "busy".
     pub(super) fn answer_peer(&mut self, now: Instant, stream: StreamId, answer: Option<&[u8]>) {
-        // The peer may have gone meanwhile.
+        // The stream may have closed in the meantime.
         let Some(mut state) = self.push_pulls.take(stream, |state| state.answering) else { return };
         let answer = match answer {
             Some(answer) if answer.len() > MOST_ANSWER => Err(NoAnswer::TooLarge),
@@ -137,7 +138,7 @@ impl GossipMachine {
             Err(why) => turn.push(part(why.number().unwrap_or(u8::MAX), &[])),
         }
         let (bytes, frames) = state.session.turn(&turn);
-        // Not taken off `traffic_cap`: limits must not wait because an operator looks.
+        // Not charged to `traffic_cap`, so that operator queries never delay rate limit traffic.
         self.traffic.sent_frames(frames, bytes.len());
         self.outputs.push_back(Output::Write { stream, bytes });
     }

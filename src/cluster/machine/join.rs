@@ -7,8 +7,8 @@
 //!   C ── feed, meta ──▶ B        C tells foca, which informs all members
 //! ```
 //!
-//! If the claimed address is another node's, the challenge reaches that node, which logs an error
-//! and refuses B. Two nodes at one address would otherwise declare each other dead for ever.
+//! If the claimed address belongs to another node, the challenge reaches that node, which logs an
+//! error and rejects B. Otherwise two nodes at one address would keep declaring each other dead.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -26,18 +26,18 @@ use crate::cluster::wire::encoding::encode;
 use crate::cluster::wire::records::{Challenge, Join, Record, Refused};
 use crate::cluster::wire::{Kind, Reason};
 
-/// A challenge can be answered for one to two of these.
+/// A challenge stays valid for between one and two of these windows.
 const NONCE_WINDOW: Duration = Duration::from_secs(10);
-/// How long another node's claim on this node's address is shown.
+/// How long another node's claim on this node's address is reported.
 const CLAIM_SHOWN: Duration = Duration::from_secs(600);
 /// How long a rejected join with this node's address is reported. The rival retries at least once a
 /// minute.
 const REJECTED_CLAIM_SHOWN: Duration = Duration::from_secs(150);
-/// Least time between two log lines about one problem.
+/// Minimum interval between log messages about the same problem.
 const LOG_EVERY: Duration = Duration::from_secs(10);
 
 impl GossipMachine {
-    /// Sends a join to `addresses`, except to this node's own and to those of members.
+    /// Sends a join to `addresses`, skipping this node and live members.
     pub(super) fn request_join(&mut self, now: Instant, addresses: &[SocketAddr]) {
         if self.left {
             return;
@@ -75,7 +75,7 @@ impl GossipMachine {
         self.send_to(now, Kind::Join, to, address, &payload, Priority::Membership);
     }
 
-    /// Handles a join: challenges the joiner, or admits it when its nonce is right.
+    /// Handles a join: challenges the joiner, or admits it if its nonce is valid.
     pub(super) fn receive_join(
         &mut self,
         now: Instant,
@@ -117,7 +117,7 @@ impl GossipMachine {
         self.driver.admit(now, latest, joiner)?;
         self.roster_stale = true;
         self.answered = true;
-        // The other members learn of the joiner by gossip, and so its name as well.
+        // Other members learn of the joiner by gossip, so gossip its name as well.
         self.driver.broadcast(&Record::Meta(join.meta).bytes());
         let own = Record::Meta(self.meta()).bytes();
         self.send(now, Kind::Meta, joiner, &own, Priority::Membership);
@@ -125,7 +125,8 @@ impl GossipMachine {
     }
 
     fn challenge(&mut self, now: Instant, from: SocketAddr, joiner: Identity, name: String) {
-        // Identities at this address that win over the joiner, and its own once declared dead.
+        // The joiner must supersede other identities at this address, and its own identity if that
+        // was declared dead.
         let wins = |member: &&foca::Member<Identity>| {
             let known = member.id();
             let dead = member.state() == foca::State::Down && known.actor == joiner.actor;
@@ -142,19 +143,19 @@ impl GossipMachine {
         self.send_to(now, Kind::Join, None, joiner.address, &payload, Priority::Membership);
     }
 
-    /// The nonces of this window and of the one before. They are computed, so that joiners take no
-    /// memory.
+    /// Returns the nonces for the current and previous windows. They are derived rather than
+    /// stored, so pending joins use no memory.
     fn nonces(&self, now: Instant, joiner: Identity) -> [u64; 2] {
         let window = now.saturating_duration_since(self.began).as_secs() / NONCE_WINDOW.as_secs();
         let mut claim = Vec::with_capacity(40);
         encode(&(joiner.actor, joiner.address), &mut claim);
         [window, window.wrapping_sub(1)].map(|window| {
-            // 0 means that there is none.
+            // 0 is reserved for "no nonce".
             stable_hash(self.secret ^ window, &claim).max(1)
         })
     }
 
-    /// Handles a challenge: of this node's own address, or of another node that claims it.
+    /// Handles a challenge meant for this node, or for another node that claims its address.
     pub(super) fn receive_challenge(
         &mut self,
         now: Instant,
@@ -167,7 +168,7 @@ impl GossipMachine {
         }
         let own = self.driver.identity();
         if challenge.to != own.actor {
-            // One that came from this very address was a former boot of this node, which is gone.
+            // A join sent from this same address came from a previous boot of this node.
             if challenge.asked_from != own.address && challenge.claimed == own.address {
                 self.report_rival(now, challenge.to, &challenge.name, challenge.asked_from);
             }
@@ -175,14 +176,14 @@ impl GossipMachine {
         }
         let accepted = challenge.highest < max_generation(self.latest(now));
         if challenge.highest >= own.generation && accepted {
-            // Not by the clock, which may have been set to a time that no peer accepts.
+            // Do not use the clock, which may be set to a time that no peer accepts.
             let generation = challenge.highest + 1;
             self.driver.change_identity(now, Identity { generation, ..own });
         }
         self.send_join(now, Some(sender), from, challenge.nonce);
     }
 
-    /// Logs that another node claims this node's address, and refuses it.
+    /// Logs that another node claims this node's address, and rejects it.
     fn report_rival(&mut self, now: Instant, rival: Actor, name: &str, from: SocketAddr) {
         self.claimed_until = self.claimed_until.max(Some(now + REJECTED_CLAIM_SHOWN));
         if self.may_log(now, "rival", LOG_EVERY) {
@@ -200,7 +201,7 @@ impl GossipMachine {
         self.send_to(now, Kind::Join, Some(rival), from, &refused, Priority::Views);
     }
 
-    /// Handles a refusal: another node holds this node's address.
+    /// Handles a rejection, which means that another node uses this node's address.
     pub(super) fn receive_refused(&mut self, now: Instant, refused: Refused) {
         if refused.to != self.setup.actor {
             return;
@@ -213,7 +214,7 @@ impl GossipMachine {
         self.set_fault(now, fault, REFUSED_FOR);
     }
 
-    /// Records and logs why the cluster does not admit this node; it stands for a while.
+    /// Records and logs why the cluster rejects this node. The error expires after `stands`.
     pub(super) fn set_fault(&mut self, now: Instant, fault: String, stands: Duration) {
         if self.may_log(now, "refused", LOG_EVERY) {
             tracing::error!("cannot join the cluster: {fault}");
@@ -221,14 +222,14 @@ impl GossipMachine {
         self.fault = Some((now + stands, fault));
     }
 
-    /// Whether another node claimed this node's address not long ago.
+    /// Whether another node recently claimed this node's address.
     pub(super) fn claimed_lately(&self) -> bool {
         self.claimed_until.is_some_and(|until| self.handled <= until)
     }
 
-    /// Gossip may name another actor at this node's address with a higher generation, which wins
-    /// everywhere unless this node takes a higher one. A former boot whose clock was ahead does so
-    /// once, a living rival again and again.
+    /// Raises this node's generation if gossip names another actor at its address with a higher
+    /// one, which would otherwise win everywhere. A previous boot whose clock was ahead causes this
+    /// once; a running rival causes it repeatedly.
     pub(super) fn answer_claims(&mut self, now: Instant) {
         let Some((claimed, rival)) = self.driver.take_claim() else { return };
         let own = self.driver.identity();

@@ -1,5 +1,5 @@
-//! Push/pull inside the machine: when, with which peer, and what is sent. At once when a node finds
-//! its first peer or comes back, then now and then with a peer at random.
+//! Push/pull scheduling, peer selection and contents. An exchange runs as soon as a node finds its
+//! first peer or rejoins, and then periodically with a random peer.
 
 use std::collections::{BTreeMap, HashMap};
 use std::mem::discriminant;
@@ -28,20 +28,20 @@ use crate::cluster::wire::{Kind, PLAINTEXT, Reason};
 /// Log target of this file, kept from 0.1.0.
 const LOG: &str = "tidegate::cluster::machine::sync";
 
-/// Time between two push/pulls, times log2 of the number of nodes: one costs as much when nothing is
-/// new.
+/// Base interval between push/pulls. It is multiplied by log2 of the cluster size, because an
+/// exchange has a cost even when nothing has changed.
 const PERIOD: Duration = Duration::from_secs(30);
-/// Time from the first peer to the first push/pull: meanwhile the peer sends its push/pull address.
+/// Delay before the first push/pull, which gives the first peer time to send its push/pull address.
 const FIRST: Duration = Duration::from_millis(50);
-/// Time from a failed push/pull to the next one, each time doubled.
+/// Initial retry delay after a failed push/pull. It doubles with each failure.
 const AGAIN: Duration = Duration::from_millis(200);
-/// Least time between two push/pulls that one node may open.
+/// Minimum interval between incoming push/pulls from the same node.
 const BETWEEN: Duration = Duration::from_secs(1);
-/// Most incoming streams of authenticated peers at once.
+/// Maximum number of concurrent incoming streams from authenticated peers.
 const MOST_AUTHENTIC: usize = 8;
-/// Most incoming streams of others; the oldest gives way.
+/// Maximum number of unauthenticated incoming streams. Beyond it, the oldest is closed.
 const MOST_UNAUTHENTIC: usize = 256;
-/// Least time between two log lines about failed push/pulls.
+/// Minimum interval between log messages about failed push/pulls.
 const LOG_EVERY: Duration = Duration::from_secs(600);
 
 /// One stream, and what the peer sent of its state.
@@ -51,11 +51,11 @@ pub(super) struct StreamState {
     address: SocketAddr,
     /// The digests that the peer sent, at most one of each type.
     digests: Vec<Record>,
-    /// By this stream the node asks its peer something.
+    /// The outgoing call that this stream carries, if any.
     call: Option<PeerCall>,
-    /// What the peer asks.
+    /// The peer's query, if any.
     question: Option<Vec<u8>>,
-    /// Whether this node works at its answer.
+    /// Whether this node is preparing a response to the query.
     pub(super) answering: bool,
 }
 
@@ -85,7 +85,7 @@ impl StreamState {
         })
     }
 
-    /// Whether frames are sealed, once both hellos are there.
+    /// Whether the handshake is complete and frames are encrypted.
     fn sealed(&self) -> bool {
         self.session.established() && self.session.hello().key != PLAINTEXT
     }
@@ -111,7 +111,7 @@ impl PushPulls {
         PushPulls { streams, opened: 0, due: now + PERIOD, wait: AGAIN, last_by_node, counted }
     }
 
-    /// This node has peers again, which may hold newer state.
+    /// Schedules a push/pull soon, because this node has peers again and they may have newer state.
     pub(super) fn hurry(&mut self, now: Instant) {
         self.due = now + FIRST;
         self.wait = AGAIN;
@@ -121,12 +121,12 @@ impl PushPulls {
         self.streams.values().map(|state| state.session.ends).fold(self.due, Instant::min)
     }
 
-    /// Peers whose questions this node works at.
+    /// Returns the peers whose queries are pending.
     pub(super) fn answering(&self) -> impl Iterator<Item = Option<Actor>> {
         self.streams.values().filter(|state| state.answering).map(|state| state.session.peer)
     }
 
-    /// Takes a stream out, if it is there and `wanted`.
+    /// Removes and returns a stream if it exists and `wanted` accepts it.
     pub(super) fn take(
         &mut self,
         stream: StreamId,
@@ -136,8 +136,8 @@ impl PushPulls {
         self.streams.remove(&stream)
     }
 
-    /// Incoming streams: those of authenticated peers, or the others. Questions that are being
-    /// answered have limits of their own.
+    /// Returns the authenticated or the unauthenticated incoming streams. Streams with pending
+    /// queries are excluded, because they have separate limits.
     fn incoming(&self, authentic: bool) -> impl Iterator<Item = (StreamId, &PushPullSession)> {
         let others = self.streams.iter().filter(|(_, stream)| !stream.answering);
         let sessions = others.map(|(id, stream)| (*id, &stream.session));
@@ -167,7 +167,7 @@ impl GossipMachine {
                 }
             }
             StreamEvent::Bytes(bytes) => {
-                // An ended stream may still have had bytes on their way.
+                // Bytes may still have been in flight when the stream closed.
                 let Some(mut state) = self.push_pulls.streams.remove(&stream) else { return };
                 match self.advance(now, stream, &mut state, bytes) {
                     Ok(false) => {
@@ -188,7 +188,7 @@ impl GossipMachine {
         }
     }
 
-    /// Ends streams that took too long, and opens one when it is time.
+    /// Closes streams that timed out, and starts a push/pull if one is due.
     pub(super) fn run_push_pull(&mut self, now: Instant) {
         let late = |(_, state): &(&StreamId, &StreamState)| state.session.ends <= now;
         while let Some(stream) =
@@ -223,7 +223,7 @@ impl GossipMachine {
         }
     }
 
-    /// Opens a stream by which this node asks `peer` something.
+    /// Opens a stream for a call to a peer.
     pub(super) fn open_call(&mut self, now: Instant, at: SocketAddr, call: PeerCall) {
         let state = self.open_stream(now, call.peer, at);
         state.call = Some(call);
@@ -261,12 +261,12 @@ impl GossipMachine {
                 self.give_up(now, oldest, "too many incoming connections");
             }
         }
-        // A placeholder: the hello that answers depends on the caller's.
+        // This hello is a placeholder, because the real one depends on the caller's.
         let session = PushPullSession::new(self.new_hello(PLAINTEXT), None, now);
         self.push_pulls.streams.insert(stream, StreamState::new(session, from));
     }
 
-    /// Takes in bytes of a stream; whether the push/pull is complete.
+    /// Processes bytes from a stream, and returns whether the push/pull is complete.
     fn advance(
         &mut self,
         now: Instant,
@@ -285,7 +285,7 @@ impl GossipMachine {
             let actor = state.session.peer.ok_or(Reason::UnknownSender)?;
             let length = frame.records.len();
             let records = records(&frame.records).map_err(|_| Reason::Undecodable)?;
-            // Questions have limits of their own, and bring no state to merge.
+            // Queries have separate limits and carry no state to merge.
             let asks =
                 !frame.more && records.iter().any(|record| matches!(record, Record::Question(_)));
             if !known && !asks && matches!(stream, StreamId::In(_)) {
@@ -325,7 +325,8 @@ impl GossipMachine {
         }
     }
 
-    /// Both hellos are there: derives the keys, and answers or begins.
+    /// Derives the keys from both hellos, then sends the local hello (as the called node) or the
+    /// first turn (as the caller).
     fn complete_handshake(
         &mut self,
         now: Instant,
@@ -334,7 +335,7 @@ impl GossipMachine {
         theirs: &StreamHello,
     ) -> Result<(), Reason> {
         self.traffic.received(Kind::PushPull, HELLO);
-        // A node that is no member has to join first, and proves its address there.
+        // A non-member must join first, which verifies its address.
         self.peer(theirs.actor)?;
         let called = matches!(stream, StreamId::In(_));
         let ours = if called { self.new_hello(theirs.key) } else { state.session.hello() };
@@ -368,7 +369,7 @@ impl GossipMachine {
         Ok(())
     }
 
-    /// Admits a caller that has authenticated itself, unless there are too many.
+    /// Admits an authenticated caller, subject to the rate and concurrency limits.
     fn admit_caller(&mut self, now: Instant, caller: Actor) -> Result<(), Reason> {
         let since = |then: &Instant| now.saturating_duration_since(*then);
         let push_pulls = &mut self.push_pulls;
@@ -382,7 +383,7 @@ impl GossipMachine {
         Ok(())
     }
 
-    /// Digests of the own state.
+    /// Returns the digests of the local state.
     fn first_turn(&mut self, now: Instant, sealed: bool) -> Vec<Vec<u8>> {
         let mut digests = vec![
             Record::StateDigest(self.state_digest()),
@@ -404,14 +405,14 @@ impl GossipMachine {
         }
     }
 
-    /// Descriptions of all active members, this one first.
+    /// Returns the metadata of all active members, this node first.
     fn metas(&self) -> Vec<Meta> {
         let active = self.roster.rows().filter(|row| row.state.active());
         let peers = active.filter_map(|row| row.meta.clone());
         std::iter::once(self.meta()).chain(peers).collect()
     }
 
-    /// Records that the peer lacks, as far as its digests tell.
+    /// Returns the records that the peer lacks, judging by its digests.
     fn differing_records(
         &mut self,
         now: Instant,
@@ -465,7 +466,8 @@ impl GossipMachine {
                 _ => return Err(Reason::Undecodable),
             }
         }
-        // All of a frame at once: merging members costs the more, the more there are.
+        // Merge the frame's members in one pass, because the cost of a merge grows with the cluster
+        // size.
         if !members.is_empty() {
             self.receive_view(now, peer, ViewPart { members });
         }

@@ -1,5 +1,5 @@
-//! Machines that send each other datagrams in virtual time, over links that are cut and heal.
-//! Streams fail: what is tested here has to hold without them. `tests/cluster` has more.
+//! Runs machines in virtual time over links that can be cut and healed. Streams always fail, so the
+//! tested behavior must not depend on them. See `tests/cluster` for more tests.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
@@ -15,7 +15,7 @@ const MS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
 const UNIX_MS: u64 = 1_800_000_000_000;
 
-/// A datagram on its way: when it arrives, its number, from and to which node.
+/// A datagram in flight: arrival time, sequence number, sender, recipient and bytes.
 type Sent = (Instant, u64, usize, usize, Vec<u8>);
 
 struct Lab {
@@ -25,9 +25,9 @@ struct Lab {
     sent: BinaryHeap<Reverse<Sent>>,
     number: u64,
     cuts: BTreeSet<(usize, usize)>,
-    /// Nodes that were found failed: when, by whom, who.
+    /// Detected failures: time, observer and failed node.
     failed: Vec<(Duration, usize, usize)>,
-    /// Who is failed to whom.
+    /// Pairs of an observer and a node that it currently considers failed.
     now_failed: BTreeSet<(usize, usize)>,
 }
 
@@ -36,7 +36,7 @@ fn address(node: usize) -> SocketAddr {
 }
 
 impl Lab {
-    /// A cluster that is whole.
+    /// Creates a cluster that has converged.
     fn new(seed: u64, nodes: usize) -> Lab {
         let now = time::now();
         let node = |node: usize| {
@@ -124,7 +124,7 @@ impl Lab {
         self.now = self.now.max(until);
     }
 
-    /// The others, as a node sees them.
+    /// Returns the state of each peer as `node` sees it.
     fn states(&self, node: usize) -> Vec<(usize, MemberState)> {
         let members = self.nodes[node].members().into_iter().filter(|member| !member.own);
         let which = |at: SocketAddr| (0..self.nodes.len()).find(|other| address(*other) == at);
@@ -148,14 +148,14 @@ impl Lab {
         self.now - from
     }
 
-    /// Nothing goes between these two any more.
+    /// Drops all further datagrams between the two nodes.
     fn cut(&mut self, one: usize, other: usize) {
         self.cuts.extend([(one, other), (other, one)]);
     }
 }
 
-/// What a node that was cut off holds of the others is no news to them: as it comes back to one of
-/// them, it told it that the third had died.
+/// A node that was partitioned considers its peers failed. When it reconnects to one of them, it
+/// must not convince that peer that the others have failed.
 #[test]
 fn a_link_that_heals_makes_no_healthy_node_fail() {
     for nodes in [3, 5] {
@@ -163,7 +163,7 @@ fn a_link_that_heals_makes_no_healthy_node_fail() {
             let mut lab = Lab::new(seed, nodes);
             lab.run(5 * SECOND + 37 * MS * seed as u32);
             (1..nodes).for_each(|other| lab.cut(0, other));
-            // Some links heal while the one that was cut off still makes up its mind.
+            // Some links heal while the partitioned node is still detecting failures.
             let cut = if seed % 3 == 0 { 20 * SECOND } else { 3 * SECOND + 100 * MS * seed as u32 };
             lab.run(cut);
             lab.failed.clear();

@@ -1,4 +1,4 @@
-//! Periodic work, and what follows from a change of the members.
+//! Periodic work and reactions to membership changes.
 
 use std::time::{Duration, Instant};
 
@@ -16,29 +16,29 @@ use crate::cluster::wire::records::Record;
 /// Log target of this file, kept from 0.1.0.
 const LOG: &str = "tidegate::cluster::machine::upkeep";
 
-/// Least time between two requests for the name of one node.
+/// Minimum interval between requests for a node's name.
 const PULL_AGAIN: Duration = Duration::from_millis(500);
-/// Most nodes that are asked for their names at once.
+/// Maximum number of name requests in one pass.
 const PULLED_AT_ONCE: usize = 20;
-/// Peers that get a join when the cluster declared this node dead.
+/// Number of peers to send a join to after the cluster declares this node dead.
 const JOINS_TO_REJOIN: usize = 3;
-/// Least time between two log lines about a name that two nodes have.
+/// Minimum interval between log messages about a duplicate node name.
 const LOG_EVERY: Duration = Duration::from_secs(3600);
-/// A refusal that was not repeated for this long no longer stands.
+/// A rejection expires unless it is repeated within this time.
 pub(super) const REFUSED_FOR: Duration = Duration::from_secs(15);
 
 impl GossipMachine {
     pub(super) fn tick(&mut self, now: Instant) {
         if self.driver.take_changed() {
             self.roster_stale = true;
-            // Joins and deaths are known to the rest of the node at once.
+            // Report joins and failures to the rest of the node immediately.
             self.refresh_roster(now);
         }
         if self.driver.take_rejoined() {
             tracing::warn!(target: LOG, "the cluster declared this node dead; rejoining");
             self.rejoin.contact_lost_now(now);
             self.push_pulls.hurry(now);
-            // Peers may know a higher generation than this node has: their challenge names it.
+            // Peers may know a higher generation for this node. Their challenge carries it.
             for peer in self.peers().into_iter().sample(&mut self.rng, JOINS_TO_REJOIN) {
                 self.send_join(now, Some(peer.actor), peer.address, 0);
             }
@@ -50,7 +50,7 @@ impl GossipMachine {
         self.report_usage(now);
         if now >= self.next_maintenance {
             self.next_maintenance = now + MAINTENANCE_INTERVAL;
-            // Members that are gone count, and are shown, for a while only.
+            // Failed and departed members are counted and listed only for a limited time.
             self.roster_stale |= self.cluster_size.known > self.cluster_size.alive
                 || self.roster.rows().any(|row| !row.state.active());
             self.refresh_roster(now);
@@ -73,7 +73,7 @@ impl GossipMachine {
         }
     }
 
-    /// Takes over the members as foca knows them.
+    /// Updates the roster from foca's membership.
     pub(super) fn refresh_roster(&mut self, now: Instant) {
         if !std::mem::take(&mut self.roster_stale) {
             return;
@@ -139,7 +139,7 @@ impl GossipMachine {
                 self.rejoin.found(identity.address);
                 self.notify_protocols(now, MemberEvent::Alive(*identity));
             }
-            // It may be back as a new boot that no other node contacts.
+            // It may have restarted as a new boot that no other node contacts.
             MemberState::Suspect | MemberState::Failed => self.rejoin.lost(now, identity.address),
             MemberState::Left => self.rejoin.left(identity.address),
         }
@@ -157,8 +157,8 @@ impl GossipMachine {
         }
     }
 
-    /// Updates the members that own keys of limits. A node that leaves hands its keys over while it
-    /// still serves.
+    /// Updates the members that own rate limit keys. A leaving node hands over its keys while it is
+    /// still serving.
     fn update_limit_owners(&mut self, now: Instant) {
         let own = self.driver.identity();
         let peers = self.roster.rows().filter(|row| row.shares()).map(|row| row.identity);
@@ -214,7 +214,7 @@ impl GossipMachine {
 
     pub(super) fn report_usage(&mut self, now: Instant) {
         if self.limit_sync.due() <= now {
-            // Reports that are held back merge with later ones; nothing is lost by waiting.
+            // Delayed reports merge with later ones, so waiting loses nothing.
             let bytes = self.send_budget.bytes_for_counters(now);
             let MachineDeps { usage, levels, .. } = &self.deps;
             if self.limit_sync.poll(now, &**usage, &**levels, bytes) {
@@ -223,8 +223,8 @@ impl GossipMachine {
         }
     }
 
-    /// Sends all pending messages of limits. Done last, when no other output is left, so that what
-    /// came in together is answered together.
+    /// Sends all pending rate limit messages. Runs when no other output is left, so that replies to
+    /// messages that arrived together are batched.
     pub(super) fn send_counters(&mut self, now: Instant) {
         let MachineDeps { usage, levels, .. } = &self.deps;
         let exchanged = self.limit_sync.run_exchange(now, &**usage, &**levels);
@@ -251,7 +251,7 @@ impl GossipMachine {
             if let Some(row) = self.roster.row_mut(identity.actor) {
                 row.meta_requested = Some(now);
             }
-            // This node's own name goes along: the peer may lack it as well.
+            // Include this node's name, which the peer may also lack.
             let mut payload = Record::Meta(self.meta()).bytes();
             Record::PullMeta.put(&mut payload);
             self.send(now, Kind::Meta, identity, &payload, Priority::Membership);
