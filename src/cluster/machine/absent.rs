@@ -1,6 +1,6 @@
-//! Peers that should be there and are no members now: those that failed, and those that the
-//! configuration names. What still comes from their addresses tells operators whether they are dead
-//! or cut off; it is not opened for that, and decides nothing.
+//! Tracks expected peers that are not members: failed peers and configured seeds. Traffic from
+//! their addresses shows operators whether they are dead or partitioned. This is diagnostic only,
+//! and does not require decrypting the traffic.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -11,29 +11,29 @@ use crate::base::NodeName;
 use crate::cluster::membership::roster::MemberState;
 use crate::cluster::wire::Reason;
 
-/// A peer that is no member now.
+/// An expected peer that is not currently a member.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AbsentPeer {
-    /// Its name; its address where that is not known.
+    /// Its name, or its address if the name is unknown.
     pub name: NodeName,
     /// Its gossip address.
     pub address: SocketAddr,
-    /// Its address for push/pull, as far as that is known.
+    /// Its push/pull address, or its gossip address if that is unknown.
     pub sync: SocketAddr,
     /// Whether it was a member, and failed.
     pub failed: bool,
-    /// When a datagram last came from it, since it is absent.
+    /// When a datagram last arrived from it while it was absent.
     pub heard: Option<Instant>,
-    /// Why that was dropped, in words, when keys or labels differ.
+    /// Explains why that datagram was dropped, if the keys or labels differ.
     pub rejected: Option<String>,
 }
 
-/// The last datagram of each absent peer, by address: when, and why it was dropped.
+/// The arrival time and drop reason of each absent peer's last datagram, by address.
 #[derive(Debug, Default)]
 pub(super) struct Absent(BTreeMap<SocketAddr, Option<(Instant, Option<Reason>)>>);
 
 impl Absent {
-    /// A datagram came from this address, and was `rejected` if keys or labels differ.
+    /// Records a datagram from `from`. `rejected` is set if the keys or labels differ.
     pub(super) fn record(&mut self, now: Instant, from: SocketAddr, rejected: Option<Reason>) {
         if let Some(last) = self.0.get_mut(&from) {
             *last = Some((now, rejected));
@@ -46,13 +46,14 @@ impl Absent {
 }
 
 impl GossipMachine {
-    /// Takes over who is absent now.
+    /// Updates the set of absent peers.
     pub(super) fn update_absent(&mut self) {
         let absent = self.absent().into_iter().map(|peer| peer.address);
         self.absent = Absent(absent.map(|at| (at, self.absent.last(at))).collect());
     }
 
-    /// Peers that failed, and configured ones that are no members; none to which nothing may be sent.
+    /// Returns failed peers and configured peers that are not members, excluding addresses that
+    /// this node may not contact.
     pub fn absent(&self) -> Vec<AbsentPeer> {
         let peer = |name: NodeName, address, sync, failed| {
             let last = self.absent.last(address);

@@ -1,4 +1,4 @@
-//! Sessions between boots when gossip is sealed: the challenges that begin them.
+//! The challenges that establish sessions between boots when gossip is encrypted.
 //!
 //! ```text
 //!   A ── hello, nonce a ─────────────▶ B     neither boot knows the other
@@ -6,10 +6,10 @@
 //!   A ── [b] payloads that waited ───▶ B     now A is known to B
 //! ```
 //!
-//! `[a]` is a nonce sealed back. Payloads for B wait, unsealed, until B is known; so a node sends
-//! only to boots that it knows to live, and a datagram of any other boot is answered by a challenge
-//! and otherwise ignored. When another boot of a known node turns up, the known one is challenged
-//! again: if both answer, two processes run with one node id.
+//! `[a]` is nonce a, echoed in an encrypted datagram. Payloads for B are queued unencrypted until B
+//! is known, so a node sends only to boots that it knows are running. A datagram from any other
+//! boot triggers a challenge and is otherwise ignored. When a new boot of a known node appears, the
+//! known boot is challenged again. If both respond, two processes share a node ID.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -22,20 +22,20 @@ use crate::cluster::transport::pending_sends::SendQueued;
 use crate::cluster::wire::records::{Record, SessionChallenge, records};
 use crate::cluster::wire::{Head, Kind, Reason};
 
-/// Least time between two challenges of an unknown boot that goes on sending.
+/// Minimum interval between challenges to an unknown boot that keeps sending.
 const CHALLENGE: Duration = Duration::from_millis(100);
 /// A boot that becomes known within this time of a join is sent the join again, now addressed to
 /// it.
 const JOINING: Duration = Duration::from_secs(3);
-/// Members challenged at once, ten times a second.
+/// Maximum number of members challenged in each 100 ms maintenance pass.
 const MET_AT_ONCE: usize = 20;
-/// Of two members the one with the lower id challenges first; the other one waits this long for it.
+/// The member with the lower ID challenges first. The other waits this long before it does.
 const OTHER_BEGINS: Duration = Duration::from_secs(1);
-/// Between two sweeps of expired sessions.
+/// Interval between sweeps of expired sessions.
 const TIDY: Duration = Duration::from_secs(10);
 
 impl GossipMachine {
-    /// Handles a sealed datagram.
+    /// Handles an encrypted datagram.
     pub(super) fn receive_sealed(
         &mut self,
         now: Instant,
@@ -53,7 +53,7 @@ impl GossipMachine {
         let opened = sessions.open(now, from, head, bytes)?;
         let OpenedDatagram { kind, sender, status, anyone, payload } = opened;
         let unknown_boot = matches!(status, SenderStatus::Unknown | SenderStatus::Failed);
-        // A passed challenge counts, however much else its sender sends.
+        // A datagram that passes a challenge is accepted even if its sender is over budget.
         if !self.receive_budget.admit(now, sender, !unknown_boot)
             && status != SenderStatus::Accepted
         {
@@ -82,7 +82,7 @@ impl GossipMachine {
         Ok(kind)
     }
 
-    /// Handles a datagram of an unknown boot: only a challenge is read, and the answer is a
+    /// Handles a datagram from an unknown boot. Only a challenge in it is read, and the reply is a
     /// challenge.
     fn receive_from_unknown(
         &mut self,
@@ -108,11 +108,11 @@ impl GossipMachine {
         if last.is_none_or(|at| now.saturating_duration_since(at) >= CHALLENGE) {
             self.challenge_boot(now, sender, from);
         }
-        // A joining node begins like this: it is no error.
+        // Every join starts this way, so it is not an error.
         if kind == Kind::Join && status == SenderStatus::Unknown { Ok(()) } else { Err(unknown) }
     }
 
-    /// Handles the content of a known boot's hello; whether it challenges this node.
+    /// Handles a known boot's hello, and returns whether it challenges this node.
     fn receive_hello(
         &mut self,
         now: Instant,
@@ -150,7 +150,7 @@ impl GossipMachine {
         self.queue_datagram(now, Kind::Hello, address, sealed, Priority::Membership);
     }
 
-    /// Answers a challenge; that of an unknown boot by `answer` and a challenge of this node's own.
+    /// Responds to a challenge. For an unknown boot, echoes `answer` and adds a new challenge.
     fn answer_challenge(
         &mut self,
         now: Instant,
@@ -171,8 +171,8 @@ impl GossipMachine {
         self.queue_datagram(now, Kind::Hello, address, sealed, Priority::Membership);
     }
 
-    /// A boot passed its first challenge: sends it what waited for that. Whether there was
-    /// anything.
+    /// Sends the queued payloads to a boot that passed its first challenge. Returns whether
+    /// anything was sent.
     fn session_accepted(&mut self, now: Instant, actor: Actor, from: SocketAddr) -> bool {
         self.check_duplicates(now, actor);
         let released = self.pending_sends.release(actor);
@@ -182,7 +182,7 @@ impl GossipMachine {
                 self.send_to(now, kind, Some(actor), address, &payload, Priority::Membership);
             }
         }
-        // A join went to a seed's address before its boot was known; now it is.
+        // The join went to a seed's address before its boot was known, so resend it to the boot.
         let member = self.roster.is_active(actor);
         let joining = |at: Instant| now.saturating_duration_since(at) < JOINING;
         if !member && !self.left && self.joining.is_some_and(joining) {
@@ -192,7 +192,7 @@ impl GossipMachine {
         sent_some
     }
 
-    /// Keeps a payload for a boot that is not known, and challenges it.
+    /// Queues a payload for an unknown boot, and challenges that boot.
     pub(super) fn send_when_known(
         &mut self,
         now: Instant,
@@ -209,8 +209,8 @@ impl GossipMachine {
         true
     }
 
-    /// Challenges members that are not known yet, some at a time, so that a session is there before
-    /// something urgent needs it. Of two that do not know each other one begins.
+    /// Challenges a batch of members that have no session yet, so that sessions exist before urgent
+    /// traffic needs them. Only one node of each pair starts.
     fn challenge_members(&mut self, now: Instant) {
         let (Some(sessions), false) = (&self.sessions, self.left) else { return };
         let own = self.setup.actor;

@@ -1,9 +1,9 @@
-//! The wall clock, which may be wrong when a node starts and be set right later.
+//! The wall clock, which may be wrong at startup and corrected later.
 //!
-//! A generation is the time of a start, and no node accepts one from more than a day ahead. So a
-//! node whose clock is days ahead is not admitted, and one whose clock is days behind accepts no
-//! peer that started lately. Both sides log it, and once the clock is set, the node joins by the
-//! right time.
+//! A generation is a start time, and nodes reject generations more than a day in the future. A node
+//! whose clock is days ahead is therefore not admitted, and a node whose clock is days behind
+//! rejects recently started peers. Both sides log the problem, and the node joins once its clock is
+//! corrected.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -21,27 +21,27 @@ use crate::cluster::transport::budget::Priority;
 use crate::cluster::wire::Kind;
 use crate::cluster::wire::records::{OtherTime, Record};
 
-/// A clock that is off by less was adjusted, not set.
+/// Smaller clock changes count as adjustments rather than steps.
 const STEP_MS: u64 = 60_000;
-/// Least time between two log lines about one problem.
+/// Minimum interval between log messages about the same problem.
 const LOG_EVERY: Duration = Duration::from_secs(60);
-/// How long this node ignores challenges of a node whose generation it does not accept. That node
-/// would admit it, get no reply, and declare it dead, over and over.
+/// How long this node ignores challenges from a node whose generation it rejects. Otherwise that
+/// node would repeatedly admit it, get no reply, and declare it dead.
 const PAUSE: Duration = Duration::from_secs(300);
-/// Most nodes that are remembered for that.
+/// Maximum number of nodes whose challenges are ignored.
 const MOST: usize = 256;
 
-/// Milliseconds since 1970, carried on by the monotonic clock from when they were last read.
+/// Unix time in milliseconds, advanced by the monotonic clock since the last reading.
 #[derive(Debug)]
 pub(super) struct Clock {
     began: Instant,
-    /// The time at `began`, by the clock as it is now.
+    /// Unix time at `began`, according to the current wall clock.
     offset_ms: u64,
-    /// The greatest offset there was: an accepted generation stays so when the clock is set back.
+    /// The highest offset so far, so that accepted generations stay valid if the clock is set back.
     greatest_ms: u64,
-    /// Whether it was set, so that this node's generation may be one that no peer accepts.
+    /// Whether the clock was stepped, in which case peers may reject this node's generation.
     set: bool,
-    /// Nodes whose generation was not accepted, and until when they get no reply.
+    /// Nodes whose generation was rejected, and until when they are ignored.
     distrusted: BTreeMap<Actor, Instant>,
 }
 
@@ -57,25 +57,25 @@ impl Clock {
 }
 
 impl GossipMachine {
-    /// The wall clock now.
+    /// Returns the wall-clock time, in Unix milliseconds.
     pub fn unix_ms(&self, now: Instant) -> u64 {
         self.clock.offset_ms + self.clock.gone(now)
     }
 
-    /// The latest time that it may be; generations are accepted up to a day beyond.
+    /// Returns an upper bound on the current time. Generations up to a day later are accepted.
     pub(super) fn latest(&self, now: Instant) -> u64 {
         self.clock.greatest_ms + self.clock.gone(now)
     }
 
-    /// The same for identities that `peer` passes on. Under seal every generation that a member
-    /// accepts is accepted: a node whose clock is behind would otherwise drop all gossip that names
-    /// a new node.
+    /// Like `latest`, for identities that `peer` relays. A peer with an encrypted session is
+    /// trusted with any generation, because a node whose clock is behind would otherwise drop all
+    /// gossip that mentions a new node.
     pub(super) fn latest_from(&self, now: Instant, peer: Identity) -> u64 {
         let sealed = self.sessions.as_ref().is_some_and(|sessions| sessions.knows(peer.actor));
         if sealed { u64::MAX } else { self.latest(now) }
     }
 
-    /// Takes over the wall clock's time.
+    /// Updates the wall-clock time.
     pub(super) fn set_clock(&mut self, now: Instant, unix_ms: u64) {
         if unix_ms.abs_diff(self.unix_ms(now)) >= STEP_MS {
             let before = time::rfc3339(self.unix_ms(now));
@@ -88,9 +88,8 @@ impl GossipMachine {
         self.clock.greatest_ms = self.clock.greatest_ms.max(self.clock.offset_ms);
     }
 
-    /// Takes a new generation if this node has no peers and the clock that gave it the old one was
-    /// wrong. A node that has peers is accepted by them, and a clock that is wrong from now on
-    /// changes nothing.
+    /// Takes a new generation if the old one came from a wrong clock and this node has no peers. A
+    /// node that has peers is already accepted, so later clock changes do not affect it.
     pub(super) fn renew_generation(&mut self, now: Instant) {
         let (own, unix_ms) = (self.driver.identity(), self.unix_ms(now));
         if !self.clock.set || self.driver.active() > 0 || self.left {
@@ -107,15 +106,15 @@ impl GossipMachine {
         );
         self.fault = None;
         self.forget_generation();
-        // Not by a change of identity: foca would spread that the former identity is dead, and as
-        // that has the higher generation, peers would take the new one for dead.
+        // Replace the driver instead of changing the identity. foca would announce the old identity
+        // as dead, and its higher generation would make peers treat the new one as dead too.
         let rng = StdRng::seed_from_u64(self.rng.next_u64());
         let identity = Identity { generation: unix_ms, ..own };
         self.driver = Driver::new(identity, self.setup.profile, rng);
         self.outputs.push_back(Output::Members);
     }
 
-    /// Refuses `joiner` for its generation, and sends it this node's time.
+    /// Rejects `joiner` because of its generation, and sends it this node's time.
     pub(super) fn refuse_future_generation(
         &mut self,
         now: Instant,
@@ -141,7 +140,7 @@ impl GossipMachine {
         self.send_to(now, Kind::Join, Some(joiner.actor), from, &record, Priority::Views);
     }
 
-    /// Handles a refusal for this node's generation.
+    /// Handles a peer's rejection of this node's generation.
     pub(super) fn receive_other_time(&mut self, now: Instant, other: &OtherTime) {
         let own = self.driver.identity();
         let accepted = own.generation <= max_generation(other.unix_ms);
@@ -158,7 +157,7 @@ impl GossipMachine {
         self.set_fault(now, fault, REFUSED_FOR);
     }
 
-    /// Gossip of `sender` names a node that by its clock started more than a day from now.
+    /// Handles gossip from `sender` about a node that started more than a day in the future.
     pub(super) fn doubt_clock(&mut self, now: Instant, sender: Actor) {
         let Some(other) = self.driver.refused_generation() else { return };
         if self.driver.active() > 0 {
@@ -176,7 +175,7 @@ impl GossipMachine {
         self.set_fault(now, self.wrong_clock(now, other), PAUSE);
     }
 
-    /// Why this node, which has no peers, and `other` do not form a cluster.
+    /// Explains the clock mismatch that keeps this node, which has no peers, from joining `other`.
     fn wrong_clock(&self, now: Instant, other: Identity) -> String {
         format!(
             "clock mismatch: the node at {} started at {}, but the local time is {}; \
@@ -195,7 +194,7 @@ impl GossipMachine {
         self.clock.distrusted.insert(peer, now + PAUSE);
     }
 
-    /// Whether `peer` gets no reply because its generation was not accepted.
+    /// Whether `peer` is ignored because its generation was rejected.
     pub(super) fn distrusts(&self, now: Instant, peer: Actor) -> bool {
         self.clock.distrusted.get(&peer).is_some_and(|until| now < *until)
     }

@@ -1,8 +1,9 @@
-//! Two living boots of one node: its state directory was copied, or it was started twice.
+//! Detects two running boots of one node, as when its state directory was copied or it was started
+//! twice.
 //!
-//! When a boot becomes known and another one of its node is known already, the other one is
-//! challenged again. After a restart it is dead and does not answer, and is forgotten; when it does
-//! answer, both live. Every node that sees this logs it and informs the two.
+//! When a new boot of a known node appears, the previous boot is challenged again. After a restart
+//! it does not respond and is forgotten. If it responds, both are running, and every node that sees
+//! this logs it and informs both.
 //!
 //! Plaintext gossip has no challenges. There, each of the two notices the other among its peers.
 
@@ -19,29 +20,29 @@ use crate::cluster::wire::records::{DuplicateId, Record};
 /// Log target of this file, kept from 0.1.0.
 const LOG: &str = "tidegate::cluster::machine::clones";
 
-/// Between two challenges of a boot that may be dead.
+/// Interval between challenges to a boot that may be dead.
 const CHALLENGE_AGAIN: Duration = Duration::from_millis(400);
-/// Challenges before it is taken for dead.
+/// Number of unanswered challenges before a boot is considered dead.
 const CHALLENGES: u32 = 8;
 /// Duplicates are challenged again this often, so that one that was stopped is no longer reported.
 const PROBE_AGAIN: Duration = Duration::from_secs(10);
-/// How long a duplicate stands that is not confirmed again.
+/// A duplicate expires unless it is confirmed again within this time.
 const STANDS: Duration = Duration::from_secs(30);
 /// Datagrams from a previous boot may arrive this long after a restart.
 const IN_FLIGHT: Duration = Duration::from_secs(2);
-/// Least time between two log lines about duplicates.
+/// Minimum interval between log messages about duplicates.
 const LOG_EVERY: Duration = Duration::from_secs(60);
-/// Most nodes with duplicates that are remembered.
+/// Maximum number of tracked duplicates, and of pending probes.
 const MOST: usize = 64;
 
-/// Nodes of which two boots live.
+/// Nodes that have two running boots.
 #[derive(Debug, Default)]
 pub(super) struct DuplicateIds {
     probes: Vec<Probe>,
     found: BTreeMap<NodeId, Found>,
 }
 
-/// Challenges of a boot that may be dead, for `other` of the same node lives.
+/// Tracks challenges to a boot that may be dead, because `other` runs with the same node ID.
 #[derive(Debug)]
 struct Probe {
     boot: Actor,
@@ -50,7 +51,7 @@ struct Probe {
     next: Instant,
 }
 
-/// Two boots of one node that live.
+/// Two running boots of one node.
 #[derive(Debug)]
 struct Found {
     pair: DuplicateId,
@@ -59,14 +60,14 @@ struct Found {
 }
 
 impl DuplicateIds {
-    /// Nodes of which two boots are known to live.
+    /// Number of nodes known to have two running boots.
     pub(super) fn len(&self) -> usize {
         self.found.len()
     }
 }
 
 impl GossipMachine {
-    /// That another process runs with this node's id, in words and with the remedy.
+    /// If another process runs with this node's ID, returns a description and the fix.
     pub fn duplicate_id(&self) -> Option<String> {
         let own = self.setup.actor;
         let DuplicateId { one, other } = self.duplicate_ids.found.get(&own.node)?.pair;
@@ -123,7 +124,7 @@ impl GossipMachine {
     pub(super) fn session_confirmed(&mut self, now: Instant, boot: Actor) {
         let probes = &mut self.duplicate_ids.probes;
         let Some(at) = probes.iter().position(|probe| probe.boot == boot) else { return };
-        // It was challenged only after the other one had passed: so both live.
+        // It was challenged only after the other boot had passed, so both are running.
         let Probe { boot, other, .. } = probes.swap_remove(at);
         if other == self.setup.actor
             || self.sessions.as_ref().is_some_and(|sessions| sessions.knows(other))
@@ -170,7 +171,7 @@ impl GossipMachine {
         }
     }
 
-    /// Challenges boots that may be dead, and known duplicates once more.
+    /// Challenges boots that may be dead, and rechecks known duplicates.
     pub(super) fn probe_duplicates(&mut self, now: Instant) {
         let mut due = Vec::new();
         let mut dead = Vec::new();

@@ -1,5 +1,5 @@
-//! Who comes and goes, told as events. A node that starts finds all its peers at once: that is its
-//! own coming, which the others tell.
+//! Emits events for members that join, leave or fail. A starting node does not report the existing
+//! peers that it discovers; those peers report its arrival instead.
 
 use std::time::{Duration, Instant};
 
@@ -9,10 +9,10 @@ use crate::base::events::EventKind;
 use crate::cluster::membership::identity::Identity;
 use crate::cluster::membership::roster::{Event, MemberState};
 
-/// A member that came is told of by name; one whose name has not come by then, by its address.
+/// How long a join event waits for the member's name before using its address instead.
 const NAMED_WITHIN: Duration = Duration::from_secs(3);
 
-/// A member that has come, and is not told of yet.
+/// A member whose arrival has not been reported yet.
 pub(super) struct Arrival {
     identity: Identity,
     back: bool,
@@ -20,7 +20,7 @@ pub(super) struct Arrival {
 }
 
 impl GossipMachine {
-    /// A member's state has changed.
+    /// Reports a change in a member's state.
     pub(super) fn tell_member(&mut self, now: Instant, event: &Event) {
         let Event { identity, name, state, back, new } = event;
         let (kind, what) = match state {
@@ -31,7 +31,7 @@ impl GossipMachine {
                 }
                 return;
             }
-            // Most suspects are well.
+            // Most suspects turn out to be healthy.
             MemberState::Suspect => return,
             MemberState::Failed => (EventKind::NodeFailed, "stopped responding"),
             MemberState::Left => (EventKind::NodeLeft, "has left the cluster"),
@@ -39,8 +39,8 @@ impl GossipMachine {
         self.deps.events.tell(kind, name, format_args!("{name} ({}) {what}", identity.address));
     }
 
-    /// A member says that it is about to leave; whether that is news. It may end before anybody has read
-    /// its own events.
+    /// Records that a member is about to leave, and returns whether that is new. Peers report it
+    /// because the member may exit before anyone reads its own events.
     pub(super) fn record_leaving(&mut self, actor: Actor) -> bool {
         self.driver.hearsay.record_leaving(actor);
         let news = self.roster.receive_leaving(actor);
@@ -52,7 +52,7 @@ impl GossipMachine {
         news
     }
 
-    /// Tells of the members that came, as soon as their names are known.
+    /// Reports new members as soon as their names are known.
     pub(super) fn tell_arrivals(&mut self, now: Instant) {
         let roster = &self.roster;
         let events = &self.deps.events;

@@ -1,4 +1,4 @@
-//! Forgetting members that are gone for good. Tombstones spread by push/pull and are saved with the
+//! Forgets members that are permanently gone. Tombstones spread by push/pull and are saved with the
 //! state, so they also reach nodes that were down or disconnected at the time.
 
 use std::net::SocketAddr;

@@ -1,5 +1,5 @@
-//! Members that are gone, over restarts: a node tells its peers of them by push/pull, and keeps them
-//! in its state.
+//! Keeps failed and departed members listed across restarts, by exchanging them in push/pull and
+//! saving them with the state.
 
 use std::time::Instant;
 
@@ -11,7 +11,7 @@ use crate::cluster::state::SavedGone;
 use crate::cluster::wire::records::{Gone, GoneDigest, Record};
 
 impl GossipMachine {
-    /// Shows the members again that were gone when the state was saved.
+    /// Restores the members that were gone when the state was saved.
     pub(super) fn recall_gone(&mut self, now: Instant) {
         let SavedGone { at_ms, rows } = self.setup.state.gone.clone();
         let since = self.setup.unix_ms.saturating_sub(at_ms);
@@ -19,7 +19,7 @@ impl GossipMachine {
         self.take_gone(now, rows.into_iter().map(aged).collect(), true);
     }
 
-    /// The members that are gone, for the state.
+    /// Returns the members that are gone, for persisting.
     pub(super) fn saved_gone(&self, now: Instant) -> SavedGone {
         let mut rows = self.roster.gone(now, true);
         rows.extend(self.forgotten.tombstones.records(now));
@@ -34,7 +34,8 @@ impl GossipMachine {
         GoneDigest { sum, forgotten: Some(self.forgotten.digest()) }
     }
 
-    /// Members that are gone, unless a peer knows the same ones, or is of a version that knows none.
+    /// Returns records of the members that are gone, unless the peer already has them or its
+    /// version does not track them.
     pub(super) fn differing_gone(&self, now: Instant, theirs: Option<GoneDigest>) -> Vec<Vec<u8>> {
         let Some(theirs) = theirs else { return Vec::new() };
         let own = self.gone_digest(now);
@@ -47,13 +48,13 @@ impl GossipMachine {
         rows.into_iter().map(|gone| Record::Gone(gone).bytes()).collect()
     }
 
-    /// Receives members that are gone, from a peer or `recalled` from the disk.
+    /// Merges members that are gone, either from a peer or `recalled` from disk.
     pub(super) fn take_gone(&mut self, now: Instant, gone: Vec<Gone>, recalled: bool) {
         let own = self.driver.identity();
         let mut news = false;
         for gone in gone {
             let Actor { node, .. } = gone.identity.actor;
-            // This node before its restart.
+            // Skip this node's own previous boots.
             if node != own.actor.node && gone.identity.address != own.address {
                 news |= if gone.forgotten {
                     self.forgotten.tombstones.merge(now, gone)
@@ -68,7 +69,8 @@ impl GossipMachine {
         }
     }
 
-    /// A push/pull is over: its peer has told of all members that it knows to be gone.
+    /// Reconciles members restored from disk after a push/pull, in which the peer sent all members
+    /// that it knows are gone.
     pub(super) fn confirm_gone(&mut self, now: Instant, state: &StreamState) {
         let Some(theirs) = state.gone_digest() else { return };
         let peer = state.session.peer.and_then(|peer| self.roster.row(peer));

@@ -1,9 +1,9 @@
 //! Isolation: a node that has peers and receives nothing valid from them logs it, with the likely
 //! cause.
 //!
-//! A sender with other keys or another label cannot be told apart from noise and gets no reply. So
-//! both sides look at the datagrams that they reject. A node in a healthy cluster does as well: it
-//! may be the only one that the misconfigured node sends to.
+//! A sender with different keys or a different label is indistinguishable from noise and gets no
+//! reply, so both sides inspect the datagrams that they reject. Nodes in a healthy cluster do so
+//! too, because one of them may be the only node that the misconfigured node sends to.
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;
@@ -12,14 +12,15 @@ use std::time::{Duration, Instant};
 use super::GossipMachine;
 use crate::cluster::wire::Reason;
 
-/// How long a node is without peers before that is a problem: nodes that start together have found
-/// each other by then.
+/// Time without peers before a node counts as isolated. Nodes that start together find each other
+/// within it.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Longest time between two log lines, each of which waits four times as long as the one before.
+/// Maximum interval between log messages. The time since isolation began quadruples from one
+/// message to the next until this limit applies.
 const RAREST: Duration = Duration::from_secs(3600);
-/// Rejected datagrams further apart than this do not count as one sender that goes on.
+/// Rejected datagrams further apart than this do not count as a persistent sender.
 const FRESH: Duration = Duration::from_secs(5);
-/// Most peers that a log line names.
+/// Maximum number of peers listed in a log message.
 const NAMED: usize = 5;
 
 /// A sender whose datagrams are rejected.
@@ -36,9 +37,9 @@ struct RejectedSender {
 pub(super) struct Isolation {
     since: Option<Instant>,
     wait: Duration,
-    /// Addresses of the configured peers, without this node's own.
+    /// Addresses of the configured peers, excluding this node.
     seeds: Vec<SocketAddr>,
-    /// Configured peers that have no addresses, in words.
+    /// Error messages for configured peers that did not resolve.
     pub(super) unresolved: Vec<String>,
     rejected: Option<RejectedSender>,
 }
@@ -62,7 +63,7 @@ impl Isolation {
         }
     }
 
-    /// Addresses of the configured peers, without this node's own.
+    /// Addresses of the configured peers, excluding this node.
     pub(super) fn seeds(&self) -> &[SocketAddr] {
         &self.seeds
     }
@@ -74,15 +75,15 @@ impl Isolation {
         self.seeds.len() < before
     }
 
-    /// The sender that was rejected a moment ago, if any.
+    /// Returns the recently rejected sender, if any.
     fn rejected(&self, now: Instant) -> Option<RejectedSender> {
         let lasts = |sender: &RejectedSender| now.saturating_duration_since(sender.last) < FRESH;
         self.rejected.filter(lasts)
     }
 }
 
-/// Whether a datagram that was dropped for `reason` may tell why a node is isolated. Other reasons come
-/// from members, pass in a moment, or are no gossip at all.
+/// Whether a drop for `reason` may explain why a node is isolated. The other reasons apply to
+/// members, are transient, or indicate traffic that is not gossip.
 pub(super) fn may_isolate(reason: Reason) -> bool {
     matches!(reason, Reason::UnknownKey | Reason::BadSeal | Reason::BadLabel | Reason::Plaintext)
 }
@@ -97,8 +98,8 @@ impl GossipMachine {
         peers && !self.left && self.isolation.since.is_some_and(long)
     }
 
-    /// Why this node receives nothing from its peers, as far as it can tell; `None` when it does,
-    /// or has no peers.
+    /// Returns the likely reason why this node receives nothing from its peers, or `None` if it is
+    /// not isolated.
     pub fn alone(&self) -> Option<String> {
         let now = self.handled;
         self.is_isolated(now).then(|| match (&self.fault, self.isolation.rejected(now)) {
@@ -110,7 +111,7 @@ impl GossipMachine {
 
     pub(super) fn set_seeds(&mut self, seeds: &[SocketAddr]) {
         let own = self.driver.identity().address;
-        // This node's own host name may resolve to the loopback, where it listens itself.
+        // This node's host name may resolve to a loopback address on which it listens.
         let own_address = |seed: &SocketAddr| {
             *seed == own
                 || seed.ip().is_loopback() && !own.ip().is_loopback() && seed.port() == own.port()
@@ -132,12 +133,12 @@ impl GossipMachine {
         self.isolation.rejected = Some(RejectedSender { from, reason, since, last: now });
     }
 
-    /// Logs what is wrong, when it is time.
+    /// Logs isolation or a persistently rejected sender, with rate limiting.
     pub(super) fn log_isolation(&mut self, now: Instant) {
         let waited = |since| now.saturating_duration_since(since) >= self.isolation.wait;
         if self.isolation.since.is_some_and(waited) {
             self.isolation.wait = (self.isolation.wait * 4).min(self.isolation.wait + RAREST);
-            // A refusal is logged as one.
+            // A rejected join is logged separately.
             if let Some(why) = self.alone().filter(|_| self.fault.is_none()) {
                 tracing::warn!("this node receives nothing from its peers: {why}");
             }
@@ -153,7 +154,7 @@ impl GossipMachine {
         }
     }
 
-    /// Why what comes from `from` is dropped for `reason`, in words.
+    /// Explains to an operator why datagrams from `from` are dropped for `reason`.
     pub(super) fn explain_rejected(&self, from: SocketAddr, reason: Reason) -> String {
         match reason {
             Reason::UnknownKey if self.sessions.is_none() => {

@@ -1,6 +1,5 @@
-//! Comparing views of the members: gossip reaches nearly all nodes, this reaches the rest. Now and
-//! then a node sends one peer a digest of its view; where two views differ, both send theirs in
-//! full.
+//! Anti-entropy for membership, which repairs updates that gossip missed. A node periodically sends
+//! one peer a digest of its view. If the views differ, both send theirs in full.
 
 use std::time::{Duration, Instant};
 
@@ -21,17 +20,17 @@ pub(super) const TIMING: Timing = Timing {
     repair_interval: Duration::from_millis(50),
 };
 
-/// Bytes of a member at most: ids, an IPv6 address, generation, incarnation, state.
+/// Maximum encoded size of a member: IDs, IPv6 address, generation, incarnation and state.
 const MEMBER: usize = 52;
 
-/// The part of `actor` with its `number` in a sum over all actors, in any order.
+/// Returns the term for `actor` and `number` in an order-independent sum over all actors.
 pub(super) fn sum_of(actor: Actor, number: u64) -> u64 {
     let salt = actor.node.0 ^ actor.boot.bits().rotate_left(32);
     stable_hash(salt, &number.to_be_bytes())
 }
 
 impl GossipMachine {
-    /// Sends a digest of the own view to a peer at random, when it is time.
+    /// Sends a digest of the local view to a random peer, if one is due.
     pub(super) fn compare_views(&mut self, now: Instant) {
         if self.left {
             return;
@@ -61,7 +60,7 @@ impl GossipMachine {
         ViewDigest { count: view.len() as u32, hash, answer }
     }
 
-    /// The own view, a record per datagram.
+    /// Returns the local view, as one record per datagram.
     pub(super) fn view_parts(&self) -> Vec<Vec<u8>> {
         let view = self.driver.view();
         let part = |members: &[_]| Record::ViewPart(ViewPart { members: members.to_vec() }).bytes();
@@ -96,8 +95,8 @@ impl GossipMachine {
         let suspected = part.members.iter().any(suspected);
         let latest = self.latest_from(now, peer);
         self.driver.merge_members(now, latest, part.members);
-        // The refutation goes to some members by gossip; the peer that suspects this node gets it
-        // at once.
+        // Gossip carries the refutation to only some members, so send it directly to the peer that
+        // suspects this node.
         if suspected && !self.left {
             self.driver.announce_to(now, peer);
         }

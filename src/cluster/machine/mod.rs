@@ -1,5 +1,5 @@
-//! The gossip machine: everything a node does in its cluster, without socket, clock or task. Each
-//! input carries the time of its arrival; outputs are polled. A thousand machines run in one test.
+//! The gossip machine: all of a node's cluster logic, without sockets, clocks or tasks. Each input
+//! carries its arrival time and outputs are polled, so one test can run a thousand machines.
 
 mod absent;
 mod calls;
@@ -49,8 +49,8 @@ use crate::base::{Actor, NodeId};
 use crate::health::Vote;
 use crate::traffic::ClusterSize;
 
-/// Least time between two challenges of an unknown boot while plaintext is sent beside sealed
-/// gossip.
+/// Minimum interval between challenges to an unknown boot while both plaintext and encrypted gossip
+/// are in use.
 const TRY_SEALED: Duration = Duration::from_secs(1);
 
 pub use super::calls::pending::CallId;
@@ -69,14 +69,14 @@ pub struct GossipMachine {
     secret: u64,
     rng: StdRng,
     plain_codec: PlainCodec,
-    /// Sessions with the boots of peers; `None` when gossip is not sealed.
+    /// Sessions with the boots of peers, or `None` if gossip is not encrypted.
     sessions: Option<PeerSessions>,
     pending_sends: PendingSends,
     duplicate_ids: duplicate_ids::DuplicateIds,
     /// When this node last sent a join to an address whose boot it does not know.
     joining: Option<Instant>,
     tidied: Instant,
-    /// Whether plaintext is accepted and sent: beside sealed gossip, or for want of keys.
+    /// Whether plaintext is sent and accepted, either during a migration or for lack of keys.
     plaintext: bool,
     driver: Driver,
     roster: Roster,
@@ -98,16 +98,16 @@ pub struct GossipMachine {
     unnamed: Vec<events::Arrival>,
     meta_seq: u64,
     next_maintenance: Instant,
-    /// Whether foca may know something that the roster does not.
+    /// Whether foca may have changes that the roster lacks.
     roster_stale: bool,
-    /// Whether a peer has ever answered.
+    /// Whether a peer has ever responded.
     answered: bool,
     /// Whether any valid datagram has arrived.
     peer_reachable: bool,
     leaving: bool,
     left: bool,
     cluster_size: ClusterSize,
-    /// Why the cluster does not admit this node, and until when that stands.
+    /// Why the cluster rejects this node, and when that error expires.
     fault: Option<(Instant, String)>,
     isolation: isolation::Isolation,
     absent: absent::Absent,
@@ -119,7 +119,7 @@ pub struct GossipMachine {
 }
 
 impl GossipMachine {
-    /// A machine without peers, which contacts its seeds at the first [`Input::Tick`].
+    /// Creates a machine without peers, which contacts its seeds at the first [`Input::Tick`].
     pub fn new(setup: Setup, deps: MachineDeps, now: Instant) -> Self {
         let mut rng = StdRng::seed_from_u64(setup.seed);
         let identity = Identity {
@@ -240,7 +240,7 @@ impl GossipMachine {
             Input::Leaving => self.announce_leaving(now),
             Input::Leave => {
                 self.announce_leaving(now);
-                // Peers ignore a node that has left: everything goes out before.
+                // Send everything first, because peers ignore a node that has left.
                 self.limit_sync.send_all_now(now);
                 self.report_usage(now);
                 self.send_counters(now);
@@ -251,7 +251,7 @@ impl GossipMachine {
         self.tick(now);
     }
 
-    /// The next thing to do.
+    /// Returns the next action to perform.
     pub fn poll_output(&mut self) -> Option<Output> {
         if self.outputs.is_empty() {
             self.send_counters(self.handled);
@@ -284,7 +284,7 @@ impl GossipMachine {
         self.roster.views(self.handled, own, self.setup.profile.death_is_known())
     }
 
-    /// The ways to the active peers.
+    /// Returns the connectivity to each active peer.
     pub fn contacts(&self) -> Vec<Contact> {
         let active = self.roster.rows().filter(|row| row.state.active());
         let contact = |row: &MemberRecord| Contact {
@@ -295,28 +295,28 @@ impl GossipMachine {
         active.map(contact).collect()
     }
 
-    /// Votes of peers, by backend's id; only fresh ones of active peers.
+    /// Returns the fresh votes of active peers, by backend ID.
     pub fn votes(&self) -> HashMap<u64, Vec<Vote>> {
         self.protocols.verdicts.votes(&self.roster)
     }
 
-    /// Whether a peer has answered and holds the same overrides, or there are no seeds.
+    /// Whether a peer has responded and overrides have been synchronized, or there are no seeds.
     pub fn answered(&self) -> bool {
         (self.answered && self.protocols.overrides.has_synced()) || !self.setup.seeds
     }
 
-    /// Whether this node rather than its backends is at fault.
+    /// Whether this node is unhealthy rather than its backends.
     pub fn impaired(&self) -> bool {
         self.protocols.verdicts.is_impaired()
     }
 
-    /// Nodes that share the health checks, this one first. A node that may be at fault itself, or
-    /// may not receive its peers' gossip, is alone in the list: it relies on no peer.
+    /// Returns the nodes that share the health checks, this node first. A node that is impaired or
+    /// may be missing gossip lists only itself, so that it relies on no peer.
     pub fn checking_nodes(&self) -> Vec<NodeId> {
         self.protocols.verdicts.checking_nodes(self.local_node(), &self.roster)
     }
 
-    /// Why the cluster does not admit this node, as long as that stands.
+    /// Explains why the cluster currently rejects this node.
     pub fn fault(&self) -> Option<&str> {
         self.fault.as_ref().map(|(_, fault)| fault.as_str())
     }
@@ -331,12 +331,12 @@ impl GossipMachine {
         self.driver.identity()
     }
 
-    /// How long a request waits for its reply when all nodes are well.
+    /// How long a request waits for its reply when all nodes are healthy.
     pub fn request_timeout(&self) -> Duration {
         self.requests.usual_patience()
     }
 
-    /// Timers, updates and payloads that wait inside.
+    /// Number of pending timers, updates and payloads.
     pub fn backlog(&self) -> usize {
         self.driver.timers() + self.driver.backlog() + self.pending_sends.len()
     }
@@ -346,12 +346,12 @@ impl GossipMachine {
         &self.traffic
     }
 
-    /// The limits' part of the machine, for tests.
+    /// Returns the rate limit synchronization state, for tests.
     pub fn limit_sync(&self) -> &LimitSync {
         &self.limit_sync
     }
 
-    /// Whether the peers hold all that this node knows of limits, so that it may leave.
+    /// Whether peers have all of this node's rate limit state, so that it may leave.
     pub fn limits_synced(&self) -> bool {
         self.limit_sync.has_sent_all()
     }
@@ -420,7 +420,7 @@ impl GossipMachine {
         self.sessions.as_ref().map(PeerSessions::key_ids).unwrap_or_default()
     }
 
-    /// Sends this node's changed description to all.
+    /// Broadcasts this node's changed metadata.
     fn announce_meta(&mut self, now: Instant) {
         self.meta_seq += 1;
         let item = Record::Meta(self.meta()).bytes();
@@ -442,12 +442,12 @@ impl GossipMachine {
         }
     }
 
-    /// Active members but this node.
+    /// Returns the active members other than this node.
     fn peers(&self) -> Vec<Identity> {
         self.roster.active_peers()
     }
 
-    /// Sends a payload to a member; `false` when the traffic cap held it back.
+    /// Sends a payload to a member. Returns `false` if it was dropped, as by the traffic cap.
     fn send(
         &mut self,
         now: Instant,
@@ -480,7 +480,7 @@ impl GossipMachine {
                     return false;
                 }
             }
-            // The peer may have got its keys by now: a challenge tells.
+            // The peer may have received keys by now, which a challenge detects.
             if let (Some(unknown), Some(sessions)) = (unknown, &self.sessions) {
                 let challenged = sessions.challenged(unknown);
                 if challenged.is_none_or(|at| now.saturating_duration_since(at) >= TRY_SEALED) {
@@ -530,8 +530,8 @@ impl GossipMachine {
     }
 }
 
-/// The cluster's size: `alive` members, those that `failed`, and for a node without peers those
-/// that it remembers.
+/// Computes the cluster size from the `alive` and `failed` members. A node without peers also
+/// counts the peers that it remembers.
 fn cluster_size(alive: usize, failed: usize, remembered: usize) -> ClusterSize {
     let known = alive + failed;
     ClusterSize { alive, known: if alive > 1 { known } else { known.max(1 + remembered) } }

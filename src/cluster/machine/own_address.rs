@@ -1,7 +1,7 @@
-//! The address that peers find this node at, where it is a guess. A first node names no peer, and on a
-//! machine without a default route it may know no address but the loopback's, which leads every other
-//! machine to itself: the two would declare each other dead for ever. So the first join from another
-//! machine shows this node its address.
+//! Corrects a guessed advertised address. The first node of a cluster has no configured peers, and
+//! without a default route it may know only its loopback address. Other hosts would reach
+//! themselves at that address, and the nodes would keep declaring each other dead. The first join
+//! from another host therefore determines the address.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -12,11 +12,12 @@ use crate::cluster::membership::identity::Identity;
 use crate::cluster::wire::Reason;
 use crate::cluster::wire::records::Join;
 
-/// Least time between two log lines about one node that cannot be reached.
+/// Minimum interval between log messages about an unreachable node.
 const LOG_EVERY: Duration = Duration::from_secs(60);
 
 impl GossipMachine {
-    /// Takes another address, as long as no peer knows the present one.
+    /// Changes the advertised address, unless this node has active peers. Returns whether it
+    /// changed.
     pub(super) fn take_address(&mut self, now: Instant, address: SocketAddr) -> bool {
         if address == self.setup.address || self.driver.active() > 0 {
             return false;
@@ -28,8 +29,8 @@ impl GossipMachine {
         true
     }
 
-    /// Sees to it that this node and one that joins from another machine can reach each other, as far
-    /// as their addresses tell.
+    /// Checks that loopback addresses do not keep this node and a joiner on another host from
+    /// reaching each other, and corrects this node's address if it was guessed.
     pub(super) fn check_ways(
         &mut self,
         now: Instant,
@@ -48,7 +49,7 @@ impl GossipMachine {
                 tracing::error!(node, %from, address = %joiner, "a node on another host is joining with a loopback address, which peers cannot \
                      reach; set its `cluster.advertise_addr`");
             }
-            // Its answer to the challenge decides: a port of this machine may lead there after all.
+            // Let the challenge decide, because a local port may be forwarded to the joiner.
             return Ok(());
         }
         let address = SocketAddr::new(ip, own.port());
@@ -60,14 +61,14 @@ impl GossipMachine {
             tracing::error!(node, %from, address = %own, "a node on another host is joining, but this node advertises a loopback \
                  address; set `cluster.advertise_addr` on this node, probably to {address}");
         }
-        // Whoever wrote the address may have a way to it; where the ports are the same, it leads the joiner
-        // to itself.
+        // A configured loopback address may be reachable through forwarding, unless the ports are
+        // equal: then the joiner would reach itself.
         let in_vain = self.setup.guessed || joiner.port() == own.port();
         if in_vain { Err(Reason::Duplicate) } else { Ok(()) }
     }
 
-    /// Names a member whose datagrams come from another machine while it tells a loopback address, and
-    /// drops them where that address is this node's own.
+    /// Logs a member that sends from another host but advertises a loopback address. Drops its
+    /// datagrams if the advertised port is also this node's port.
     pub(super) fn check_member(
         &mut self,
         now: Instant,
@@ -102,8 +103,9 @@ mod tests {
     use crate::base::{BootId, NodeId};
     use crate::cluster::machine::{Input, MachineDeps, Setup};
 
-    /// Two nodes of two machines. The first knows itself by the loopback, the other asks it to be let in;
-    /// `way` is the first one's address towards the other, `port` the other's.
+    /// Has a node on another host join a node that advertises loopback, and returns the latter's
+    /// address and member count. `way` is its source address towards the joiner, and `port` is the
+    /// joiner's port.
     fn met(way: &str, guessed: bool, port: u16) -> (SocketAddr, usize) {
         let now = Instant::now();
         let way: IpAddr = way.parse().unwrap();
@@ -140,9 +142,9 @@ mod tests {
     fn a_guessed_loopback_address_gives_way_to_the_one_that_the_first_peer_came_by() {
         assert_eq!(met("10.0.0.1", true, 9090), (([10, 0, 0, 1], 9090).into(), 2));
         let loopback = SocketAddr::from(([127, 0, 0, 1], 9090));
-        // Plaintext stays private, and nobody is let in who could not answer.
+        // Plaintext gossip never advertises a public address, so the joiner is rejected.
         assert_eq!(met("8.8.8.8", true, 9090), (loopback, 1));
-        // What was written stands, and there may be a way to it, but not for who is there itself.
+        // A configured address is kept. The joiner is admitted only if it uses a different port.
         assert_eq!(met("10.0.0.1", false, 7000), (loopback, 2));
         assert_eq!(met("10.0.0.1", false, 9090), (loopback, 1));
     }

@@ -1,4 +1,4 @@
-//! State that outlives the process: kept up to date here, and used at the next start.
+//! Maintains the state that persists across restarts.
 
 use std::net::SocketAddr;
 use std::time::Instant;
@@ -9,7 +9,7 @@ use crate::cluster::membership::identity::{generation, max_generation};
 use crate::cluster::membership::roster::{Event, MemberState};
 use crate::cluster::state::State;
 
-/// The state, and whether it changed since [`Output::Persist`] was last given.
+/// The state, and whether it changed since the last [`Output::Persist`].
 #[derive(Debug)]
 pub(super) struct PersistedState {
     state: State,
@@ -22,16 +22,16 @@ impl PersistedState {
     }
 }
 
-/// The generation to start with: higher than the last one, so that a clock set back does not make
-/// peers ignore this node. But a last one from further ahead than peers accept came from a wrong
-/// clock, and would keep this node out until that day.
+/// Returns the initial generation. It exceeds the saved one, so that peers do not ignore this node
+/// after its clock is set back. A saved generation beyond what peers accept came from a wrong clock
+/// and is discarded, because it would lock this node out until that date.
 pub(super) fn first_generation(unix_ms: u64, state: &State) -> u64 {
     let believed = state.generation <= max_generation(unix_ms);
     generation(unix_ms, if believed { state.generation } else { 0 })
 }
 
 impl GossipMachine {
-    /// The state to keep over restarts, as of now.
+    /// Returns the current state to persist.
     pub fn state(&self, now: Instant) -> State {
         let unix_ms = self.unix_ms(now);
         let mut state = self.persisted.state.clone();
@@ -59,21 +59,21 @@ impl GossipMachine {
             MemberState::Left => peers.remove(&address).is_some(),
             MemberState::Suspect | MemberState::Failed => false,
         };
-        // Who is gone is kept as well.
+        // Failed and departed members are persisted too.
         self.persisted.changed |= event.back || !event.state.active();
     }
 
-    /// Has the state written with who is gone now.
+    /// Marks the state as changed, so that it is written.
     pub(super) fn persist_soon(&mut self) {
         self.persisted.changed = true;
     }
 
-    /// Number of peers that were there and did not leave.
+    /// Number of previously seen peers that have not left.
     pub(super) fn remembered(&self) -> usize {
         self.persisted.state.peers.len()
     }
 
-    /// Forgets a peer that leaves: it is not contacted, unless it comes back.
+    /// Forgets a leaving peer, so that it is not contacted after a restart unless it rejoins.
     pub(super) fn forget_peer(&mut self, actor: Actor) {
         let Some(row) = self.roster.row(actor) else { return };
         self.forget_address(row.identity.address);
@@ -84,12 +84,13 @@ impl GossipMachine {
         self.persisted.changed |= self.persisted.state.peers.remove(&address).is_some();
     }
 
-    /// Forgets the generation of a wrong clock, so that the next start does not exceed it.
+    /// Discards a generation that came from a wrong clock, so that the next start need not exceed
+    /// it.
     pub(super) fn forget_generation(&mut self) {
         self.persisted.state.generation = 0;
     }
 
-    /// Has the state written if it changed.
+    /// Requests a write if the state changed.
     pub(super) fn persist_if_changed(&mut self) {
         let generation = self.driver.identity().generation;
         let persisted = &mut self.persisted;

@@ -1,4 +1,4 @@
-//! Datagrams of peers: checked, decoded and handed to the part that they are for.
+//! Validates, decodes and dispatches incoming datagrams.
 
 use std::collections::HashSet;
 use std::mem;
@@ -15,7 +15,7 @@ use crate::cluster::wire::records::{Record, records};
 use crate::cluster::wire::{Head, Kind, PLAINTEXT, PlainDatagram, Reason};
 
 impl GossipMachine {
-    /// Handles a datagram, or says why it was dropped.
+    /// Handles a datagram, or returns the reason for dropping it.
     pub(super) fn receive(
         &mut self,
         now: Instant,
@@ -39,7 +39,7 @@ impl GossipMachine {
         head: &Head,
         bytes: &[u8],
     ) -> Result<Kind, Reason> {
-        // A boot that has shown that it holds a key is not accepted without it any more.
+        // Once a boot has proved that it has a key, plaintext from it is rejected.
         let sealed = self.sessions.as_ref().is_some_and(|sessions| sessions.knows(head.sender));
         if !self.plaintext || sealed {
             return Err(Reason::Plaintext);
@@ -48,7 +48,7 @@ impl GossipMachine {
             return Err(Reason::PublicAddress);
         }
         let PlainDatagram { kind, sender, anyone, payload, .. } = self.plain_codec.decode(bytes)?;
-        // In plaintext anybody can read a secret, or have made it.
+        // Anyone could have read or forged a secret sent in plaintext.
         if kind == Kind::Tickets {
             return Err(Reason::Plaintext);
         }
@@ -88,7 +88,7 @@ impl GossipMachine {
                 return Err(Reason::Unaddressed);
             }
             match self.receive_record(now, from, sender, kind, record) {
-                // One row of a wrong clock keeps out none of the others.
+                // One record from a node with a wrong clock must not block the others.
                 Err(Reason::FutureGeneration) => result = Err(Reason::FutureGeneration),
                 other => other?,
             }
@@ -129,7 +129,7 @@ impl GossipMachine {
         kind: Kind,
         record: Record,
     ) -> Result<(), Reason> {
-        // Only a join may come from a node that is no member.
+        // Non-members may send only join records.
         match (kind, record) {
             (Kind::Join, Record::Join(join)) => self.receive_join(now, from, sender, join),
             (Kind::Join, Record::Challenge(challenge)) => {

@@ -1,4 +1,4 @@
-//! Requests of this node's workers to the owners of limited keys: taken in, sent, replied to.
+//! Handles requests from this node's workers to key owners.
 
 use std::time::Instant;
 
@@ -46,14 +46,14 @@ impl GossipMachine {
         }
     }
 
-    /// Replies to a worker's request; nothing happens when it had its reply or ended before.
+    /// Replies to a worker's request, unless it already has a reply or has timed out.
     pub(super) fn reply(&mut self, id: RequestId, reply: OwnerReply) {
         if self.requests.close(id, &reply) {
             self.outputs.push_back(Output::Reply { id, reply });
         }
     }
 
-    /// Ends the requests whose time is over.
+    /// Fails the requests that have timed out.
     pub(super) fn expire_requests(&mut self, now: Instant) {
         for id in self.requests.expire(now) {
             self.outputs.push_back(Output::Reply { id, reply: OwnerReply::Nobody });

@@ -1,5 +1,5 @@
-//! Driver of foca. It does what foca leaves to it: timers in order, suspicions that were refuted,
-//! the number of transmissions, leaving, and the doubt of a node that may not receive anything.
+//! Drives foca, and handles what it leaves to the caller: timer ordering, refuted suspicions, the
+//! number of transmissions, leaving, and local health.
 
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
@@ -25,11 +25,11 @@ use crate::cluster::wire::Reason;
 /// Target of this file's events, which `log.level` selects.
 const LOG: &str = "tidegate::cluster::driver";
 
-/// A suspect whose time is over is warned this often.
+/// Interval between warnings to a suspect whose suspicion timeout has expired.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
-/// Between two searches for such suspects.
+/// Interval between scans for such suspects.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
-/// A timer that is this late shows that the process stood still.
+/// A timer that is this late indicates that the process was paused.
 const STALL: Duration = Duration::from_millis(250);
 
 /// foca and its timers.
@@ -40,30 +40,30 @@ pub struct Driver {
     effects: FocaEffects,
     observed: Arc<Mutex<Observed>>,
     incarnation: foca::Incarnation,
-    /// Members that are suspects to this node.
+    /// Members that this node suspects.
     suspected: HashMap<(Identity, foca::Incarnation), Suspicion>,
-    /// What peers say of the end of others.
+    /// Peers' reports that other members are dead.
     pub hearsay: Hearsay,
     suspects_checked: Option<Instant>,
     /// New items that foca received, for the machine.
     pub inbox: Inbox,
-    /// How far this node may trust its own senses.
+    /// Local health, which indicates how reliable this node's failure detection is.
     pub health: LocalHealth,
-    /// How long the answers to probes take.
+    /// Measures probe round-trip times.
     pub stopwatch: Stopwatch,
-    /// This node has left, for good.
+    /// Whether this node has left permanently.
     left: bool,
 }
 
-/// A member that is a suspect to this node.
+/// The timing of one suspicion.
 #[derive(Clone, Copy, Debug)]
 struct Suspicion {
     since: Instant,
-    /// When it is to be warned next.
+    /// When to warn the suspect next.
     next: Instant,
 }
 
-/// Effects that foca asks for, collected for the machine.
+/// Effects that foca requests, collected for the machine.
 #[derive(Default)]
 struct FocaEffects {
     now: Option<Instant>,
@@ -73,7 +73,7 @@ struct FocaEffects {
     send: Vec<(Identity, Vec<u8>)>,
     failed_probes: Vec<Identity>,
     suspects: Vec<Member<Identity>>,
-    /// Token of the timers that foca still obeys: a new one each time that it changes its identity.
+    /// The token of the timers that foca still honors. It changes with each change of identity.
     token: foca::TimerToken,
     rejoined: bool,
     changed: bool,
@@ -96,8 +96,8 @@ impl foca::Runtime<Identity> for &mut FocaEffects {
         match &timer {
             Timer::ChangeSuspectToDown { member_id, incarnation, .. } => {
                 self.failed_probes.push(*member_id);
-                // Gossip of it may be lost, or be over before a link works again; then nothing
-                // would reach the suspect, and a healthy node would be declared dead.
+                // Gossip about the suspicion may be lost, or may end before a link recovers.
+                // Without direct warnings, a healthy suspect would then be declared dead.
                 for part in [2, 3] {
                     self.warnings.push(now, now + after * part / 4, (*member_id, *incarnation));
                 }
@@ -110,7 +110,7 @@ impl foca::Runtime<Identity> for &mut FocaEffects {
 }
 
 impl Driver {
-    /// Driver for the node `identity`, as yet alone.
+    /// Creates a driver for the node `identity`, without peers.
     pub fn new(identity: Identity, profile: Profile, rng: StdRng) -> Self {
         let codec = SwimCodec::new(identity);
         let observed = Arc::clone(&codec.0);
@@ -139,12 +139,12 @@ impl Driver {
         *self.foca.identity()
     }
 
-    /// All members that foca knows, those that are down included, this node not.
+    /// All peers that foca knows, including those that are down.
     pub fn membership(&self) -> impl ExactSizeIterator<Item = &Member<Identity>> {
         self.foca.iter_membership_state()
     }
 
-    /// Members that are not down, this node not counted.
+    /// Number of peers that are not down.
     pub fn active(&self) -> usize {
         self.foca.num_members()
     }
@@ -154,12 +154,12 @@ impl Driver {
         self.foca.updates_backlog() + self.foca.custom_broadcast_backlog()
     }
 
-    /// Timers waiting.
+    /// Number of pending timers.
     pub fn timers(&self) -> usize {
         self.effects.timers.len()
     }
 
-    /// Receives a message of foca's from `sender`.
+    /// Handles a foca message from `sender`.
     pub fn receive(
         &mut self,
         now: Instant,
@@ -167,7 +167,7 @@ impl Driver {
         sender: Actor,
         payload: &[u8],
     ) -> Result<(), Reason> {
-        // foca would answer the update that this node is down by a new generation.
+        // foca would respond to the update that this node is down by taking a new generation.
         if self.left {
             return Ok(());
         }
@@ -181,8 +181,8 @@ impl Driver {
         }
         self.effects.now = Some(now);
         let result = self.foca.handle_data(payload, &mut self.effects);
-        // A peer that still sends to a former generation of this node would soon declare it dead:
-        // announce the present one.
+        // A peer that still addresses a previous generation of this node would soon declare it
+        // dead, so announce the current one.
         let outdated = std::mem::take(&mut self.observed.lock().outdated);
         for sender in outdated {
             self.announce_to(now, sender);
@@ -196,7 +196,8 @@ impl Driver {
         })
     }
 
-    /// Members that a message says are dead, and that are not believed to be: they are told.
+    /// Returns the members that `message` declares dead but that this node believes may be alive,
+    /// and notifies them.
     fn doubt_deaths(&mut self, now: Instant, sender: Actor, message: &[u8]) -> Vec<Identity> {
         self.hearsay.record_contact(sender);
         let told = updates(message);
@@ -213,7 +214,7 @@ impl Driver {
         doubted
     }
 
-    /// Tells a member that it is held for dead.
+    /// Notifies a member that it has been declared dead.
     fn tell_dead(&mut self, member: Identity) {
         let header = Header {
             src: self.identity(),
@@ -228,7 +229,7 @@ impl Driver {
         }
     }
 
-    /// The member that the last message was refused for: its generation is from the far future.
+    /// Returns the member whose far-future generation caused the last message to be rejected.
     pub fn refused_generation(&self) -> Option<Identity> {
         self.observed.lock().above_ceiling
     }
@@ -257,9 +258,9 @@ impl Driver {
         self.foca.iter_membership_state().any(|member| member.id().address == address)
     }
 
-    /// Admits a node that proved its address: as if it had announced itself to foca.
+    /// Admits a node that proved its address, as if it had announced itself to foca.
     pub fn admit(&mut self, now: Instant, unix_ms: u64, joiner: Identity) -> Result<(), Reason> {
-        // The message is never sent: what the codec observes while writing it is not this node's.
+        // The message is written on the joiner's behalf, so undo what the codec observes from it.
         let before = {
             let observed = self.observed.lock();
             (observed.incarnation, observed.generation)
@@ -281,8 +282,8 @@ impl Driver {
         self.receive(now, unix_ms, joiner.actor, &announce)
     }
 
-    /// Merges members as a peer sees them. They are not broadcast: all nodes compare their members
-    /// with each other.
+    /// Merges a peer's view of the members. The changes are not broadcast, because every node runs
+    /// its own anti-entropy.
     pub fn merge_members(&mut self, now: Instant, unix_ms: u64, members: Vec<Member<Identity>>) {
         self.observed.lock().ceiling = max_generation(unix_ms);
         let codec = SwimCodec(Arc::clone(&self.observed));
@@ -315,13 +316,13 @@ impl Driver {
         self.effects.timers.next().into_iter().chain(self.effects.warnings.next()).min()
     }
 
-    /// Whether `suspected` still is a suspect.
+    /// Whether `suspected` is still a suspect.
     fn is_suspect(&self, suspected: &Member<Identity>) -> bool {
         self.foca.iter_membership_state().any(|member| member == suspected)
     }
 
-    /// Runs every timer that is due. When the first is very late this node stood still, and peers
-    /// could not have reached it: then that time does not count.
+    /// Runs all due timers. If the first is very late, this process was paused and peers could not
+    /// reach it, so all timers are postponed by the delay.
     pub fn run(&mut self, now: Instant) {
         if let Some(late) = self.due().map(|due| now.saturating_duration_since(due))
             && late > STALL
@@ -344,19 +345,19 @@ impl Driver {
         }
         while let Some(due) = self.effects.timers.pop(now) {
             if let Timer::ChangeSuspectToDown { member_id, incarnation, token } = &due.timer {
-                // foca asks only for the incarnation, and would tell a healthy node that it is
-                // down: drop the timer when the suspicion is over.
+                // foca checks only the incarnation and would tell a healthy node that it is down,
+                // so drop the timer if the suspicion has ended.
                 let suspected = Member::new(*member_id, *incarnation, State::Suspect);
                 if !self.is_suspect(&suspected) {
                     continue;
                 }
-                // A node in doubt of its own senses waits longer.
+                // A node with poor local health waits longer.
                 if self.health.points() > 0 && now < due.since + self.profile.patience() {
                     self.effects.timers.push(due.since, now + ASK_AGAIN, due.timer);
                     continue;
                 }
-                // This node was declared dead itself meanwhile and took a new generation, and foca
-                // obeys no timer of before: the suspect's time begins anew.
+                // This node was declared dead in the meantime and took a new generation. foca
+                // ignores earlier timers, so restart the suspicion timeout.
                 if *token != self.effects.token {
                     let (member_id, incarnation) = (*member_id, *incarnation);
                     let token = self.effects.token;
@@ -372,9 +373,10 @@ impl Driver {
         }
     }
 
-    /// Has suspects warned once their time is over and no node has declared them dead: the one that
-    /// suspected them may have refuted a death of its own and forgotten theirs, may be gone, or
-    /// only have sent its members. A healthy one refutes; foca itself never asks again.
+    /// Queues warnings for suspects whose timeout has expired but that no node has declared dead.
+    /// The suspecting node may have lost its timer when refuting its own death, may be gone, or may
+    /// only have sent its member list. A healthy suspect refutes the warning. foca itself never
+    /// retries.
     fn check_suspects(&mut self, now: Instant) {
         if self.suspects_checked.is_some_and(|at| now.saturating_duration_since(at) < CHECK_EVERY) {
             return;
@@ -394,7 +396,7 @@ impl Driver {
         }
     }
 
-    /// Announces this node's present incarnation and generation to `peer`, which knows former ones.
+    /// Announces this node's current incarnation and generation to `peer`, whose view is outdated.
     pub fn announce_to(&mut self, now: Instant, peer: Identity) {
         self.effects.now = Some(now);
         if let Err(error) = self.foca.announce(peer, &mut self.effects) {
@@ -427,7 +429,7 @@ impl Driver {
         self.left = true;
     }
 
-    /// Takes another address or a higher generation.
+    /// Switches to another address or a higher generation.
     pub fn change_identity(&mut self, now: Instant, identity: Identity) {
         self.effects.now = Some(now);
         self.observed.lock().own = (identity.actor, identity.address);
@@ -447,13 +449,12 @@ impl Driver {
         std::mem::take(&mut self.effects.suspects)
     }
 
-    /// Whether members came or went since the last call.
+    /// Whether membership changed since the last call.
     pub fn take_changed(&mut self) -> bool {
         std::mem::take(&mut self.effects.changed)
     }
 
-    /// Whether the cluster had declared this node down and it took a new generation, since the last
-    /// call.
+    /// Whether this node took a new generation since the last call, after being declared down.
     pub fn take_rejoined(&mut self) -> bool {
         std::mem::take(&mut self.effects.rejoined)
     }
@@ -465,7 +466,7 @@ impl Driver {
 
     /// Applies the effects of what foca just did.
     fn apply_effects(&mut self, now: Instant) {
-        // Under a new identity foca is at rest until something is applied, and sends no probes.
+        // After an identity change, foca sends no probes until an update is applied.
         if let Err(error) = self.foca.apply_many(std::iter::empty(), false, &mut self.effects) {
             tracing::debug!(target: LOG, %error, "cannot resume probing");
         }

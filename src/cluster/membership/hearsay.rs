@@ -1,9 +1,9 @@
-//! Deaths that peers tell of, and which of them a node believes.
+//! Decides whether to believe a peer's report that a member is dead.
 //!
-//! All hear of a suspicion long before it becomes a death. So when a node has heard of none, the peer
-//! that tells of the death was cut off, and held all others for dead: it learns only now that it was
-//! wrong. The member is told, and takes a new generation, by which the peer sees it again. One that
-//! does not is believed to be dead when that is said again.
+//! A suspicion reaches all nodes well before the suspect is declared dead. If this node saw no
+//! suspicion, the reporting peer was probably partitioned and declared everyone else dead. This
+//! node then notifies the member, which takes a new generation so that the peer sees it again. If
+//! the member does not, a repeated report is believed.
 
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
@@ -14,25 +14,26 @@ use super::identity::Identity;
 use crate::base::Actor;
 use crate::cluster::MOST_MEMBERS;
 
-/// How old a suspicion must be, or the first word of a death. Members of any profile have longer to refute.
+/// Minimum age of a suspicion, or of the first report of a death, before the death is believed.
+/// Every profile gives members longer than this to refute.
 const GRACE: Duration = Duration::from_millis(500);
 
-/// What peers said of the end of others.
+/// Peers' reports that other members are dead.
 #[derive(Debug, Default)]
 pub struct Hearsay {
-    /// Members that are said to be dead, and are there to this node; since when.
+    /// Members reported dead that this node considers active, and the time of the first report.
     said_dead: HashMap<Identity, Instant>,
-    /// Members that said that they leave.
+    /// Members that announced that they are leaving.
     leaving: HashSet<Actor>,
 }
 
 impl Hearsay {
-    /// A member speaks: it is not dead.
+    /// Discards reports about `sender`, which is evidently alive.
     pub fn record_contact(&mut self, sender: Actor) {
         self.said_dead.retain(|member, _| member.actor != sender);
     }
 
-    /// A member says that it leaves: what is said of its end is true.
+    /// Records that a member is leaving, so that reports of its death are believed.
     pub fn record_leaving(&mut self, member: Actor) {
         if self.leaving.len() >= MOST_MEMBERS {
             self.leaving.clear();
@@ -40,8 +41,8 @@ impl Hearsay {
         self.leaving.insert(member);
     }
 
-    /// Of the members that are `there`, those that are dead by what `sender` has `told`, and not believed
-    /// to be. That takes a suspicion, or a first word of it, as old as [`GRACE`].
+    /// Returns the active members (`there`) whose death, as `told` by `sender`, is not believed
+    /// yet. Belief requires a suspicion or a first report at least [`GRACE`] old.
     pub fn doubted(
         &mut self,
         now: Instant,
@@ -81,7 +82,7 @@ mod tests {
         Identity { actor, address: ([10, 0, 0, address], 9090).into(), generation: 7 }
     }
 
-    /// Whether node 2 is doubted to be dead when node 1 says so after each of these times.
+    /// Returns whether node 1's report of node 2's death is doubted at each of the given times.
     fn doubted(hearsay: &mut Hearsay, suspected: Option<Duration>, after: &[u64]) -> Vec<bool> {
         let (start, two) = (time::now(), identity(2, 2));
         let dead = [Member::new(two, 0, State::Down)];
@@ -98,7 +99,7 @@ mod tests {
     fn a_death_that_nothing_announced_is_believed_when_it_is_said_again() {
         let said = doubted(&mut Hearsay::default(), None, &[0, 100, 499, 500, 600]);
         assert_eq!(said, [true, true, true, false, false]);
-        // Long afterwards that says nothing any more.
+        // The first report has expired by then.
         assert_eq!(doubted(&mut Hearsay::default(), None, &[0, 2000]), [true, true]);
     }
 

@@ -1,10 +1,10 @@
-//! Roster of the cluster's members, as people see them: one row per node, with its name, and
-//! leaving distinguished from failing.
+//! The member list as operators see it: one named row per node, which distinguishes leaving from
+//! failing.
 //!
-//! foca knows alive, suspect and down, by address. The roster adds what a node reports of itself,
-//! keeps members that are gone for a while, and removes an old row when its node is back: at the
-//! same address under a new boot, or at another address under the same name. Machines of one image
-//! may share a name; nodes that were there side by side are never taken for one.
+//! foca tracks alive, suspect and down states by address. The roster adds each node's metadata,
+//! retains members that are gone, and removes an old row when its node returns, either at the same
+//! address with a new boot or at another address with the same name. Hosts built from one image may
+//! share a name, so nodes that ran concurrently are never merged.
 
 mod gone;
 
@@ -18,27 +18,27 @@ use super::round_trips::RoundTrips;
 use crate::base::{Actor, GossipAddr, NodeId, NodeName};
 use crate::cluster::wire::records::Meta;
 
-/// How long a member that failed is still shown: over a weekend.
+/// How long a failed member stays listed. Long enough to span a weekend.
 pub const FAILED_KEPT: Duration = Duration::from_secs(3 * 24 * 3600);
 /// How long a member that left is still shown.
 pub const LEFT_KEPT: Duration = Duration::from_secs(600);
-/// How long a member that failed counts as missed.
+/// How long a failed member still counts towards the known cluster size.
 pub const MISSED: Duration = Duration::from_secs(600);
-/// A node that went within this of another's coming was replaced by it.
+/// A node last heard from within this time of another's arrival may have been replaced by it.
 const OVERLAP: Duration = Duration::from_secs(1);
-/// Members that are gone and still shown; of more, those that went first are forgotten.
+/// Maximum number of listed members that are gone. Beyond it, the oldest are removed.
 const MOST_GONE: usize = 1024;
 
 /// State of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum MemberState {
-    /// Answers.
+    /// Responds to probes.
     Alive,
-    /// Did not answer a probe and has sent nothing since.
+    /// Did not respond to a probe and has sent nothing since.
     Suspect,
-    /// Stopped answering without an announcement.
+    /// Stopped responding without announcing that it was leaving.
     Failed,
-    /// Announced that it leaves, and went.
+    /// Announced that it was leaving, and left.
     Left,
 }
 
@@ -64,12 +64,12 @@ impl MemberState {
     }
 }
 
-/// One node, as people see it.
+/// A node as shown to operators.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MemberView {
-    /// Node name; its address until the name is known.
+    /// Node name, or its address until the name is known.
     pub name: NodeName,
-    /// Address of its gossip.
+    /// Its gossip address.
     pub address: GossipAddr,
     /// Its state.
     pub state: MemberState,
@@ -79,24 +79,24 @@ pub struct MemberView {
     pub config_digest: String,
     /// Node id.
     pub node_id: NodeId,
-    /// Id of its last start.
+    /// ID of its latest boot.
     pub boot_id: crate::base::BootId,
-    /// Version of its program; empty until known.
+    /// Version of its binary; empty until known.
     pub version: String,
-    /// The names of its keys, the one that seals first; none until known, or in plaintext.
+    /// Numbers of its keys, primary key first. Empty until known, or if gossip is plaintext.
     pub keys: Vec<u8>,
     /// When `state` last changed.
     pub since: Instant,
 }
 
-/// What this node knows of the way to an active peer.
+/// This node's connectivity to an active peer.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Contact {
     /// The peer.
     pub node: NodeId,
     /// When it last sent a datagram, if it has.
     pub heard: Option<Instant>,
-    /// How long it usually takes to answer a probe, once it has.
+    /// Its typical probe round-trip time, once measured.
     pub round_trip: Option<Duration>,
 }
 
@@ -107,7 +107,7 @@ pub struct Event {
     pub identity: Identity,
     /// Its name, or its address.
     pub name: NodeName,
-    /// Its state from now on.
+    /// Its new state.
     pub state: MemberState,
     /// It was known before and is back.
     pub back: bool,
@@ -118,26 +118,26 @@ pub struct Event {
 /// Record of a peer.
 #[derive(Clone, Debug)]
 pub struct MemberRecord {
-    /// As last known.
+    /// Its last known identity.
     pub identity: Identity,
     /// Its state.
     pub state: MemberState,
-    /// Since when.
+    /// When `state` last changed.
     pub since: Instant,
-    /// It announced that it leaves.
+    /// Whether it announced that it is leaving.
     pub leaving: bool,
-    /// What it reports of itself.
+    /// The metadata that it reported.
     pub meta: Option<Meta>,
-    /// When it was last asked for that.
+    /// When its metadata was last requested.
     pub meta_requested: Option<Instant>,
     first_seen: Instant,
     /// When it last sent something to this node.
     pub last_contact: Option<Instant>,
-    /// How long it took to answer probes.
+    /// Its recent probe round-trip times.
     pub round_trips: RoundTrips,
-    /// Another node was there beside it with its name.
+    /// Whether another node with the same name ran concurrently.
     shares_name: bool,
-    /// Only the disk says that it was there, and is gone.
+    /// Whether the row was restored from disk and no peer has confirmed it.
     recalled: bool,
 }
 
@@ -150,7 +150,7 @@ impl MemberRecord {
         }
     }
 
-    /// Whether it shares limits and verdicts: active, and not about to leave.
+    /// Whether it shares limits and verdicts, which requires it to be active and not leaving.
     pub fn shares(&self) -> bool {
         self.state.active() && !self.leaving
     }
@@ -160,10 +160,10 @@ impl MemberRecord {
         self.state == MemberState::Failed && now.saturating_duration_since(self.since) <= MISSED
     }
 
-    /// Whether this and a node that came at `came` were not there side by side: it was gone by
-    /// then, or may have been, as finding that out takes up to `moving`.
+    /// Whether this member may have been gone when another node arrived at `came`, given that
+    /// detecting a failure takes up to `moving`.
     fn went_before(&self, now: Instant, came: Instant, moving: Duration) -> bool {
-        // One that is replaced may have ended a moment after the other began.
+        // A replaced node may have stopped shortly after its successor started.
         let (last, overlap) =
             if self.state.active() { (now, Duration::ZERO) } else { (self.since, OVERLAP) };
         let beside = self.last_contact.is_some_and(|contact| contact > came + overlap);
@@ -171,19 +171,19 @@ impl MemberRecord {
     }
 }
 
-/// This node among others: what it is called and since when it runs.
+/// This node's name and start time.
 pub type Own<'a> = (&'a str, Instant);
 
-/// By name, the peer that came last of those that are there.
+/// The most recently arrived active peer for each name.
 type NewestByName<'a> = HashMap<&'a str, (Instant, u64, Actor)>;
 
 /// All peers.
 #[derive(Debug, Default)]
 pub struct Roster {
     rows: BTreeMap<Actor, MemberRecord>,
-    /// Reports that came before their writer was known as a member.
+    /// Metadata and leave announcements that arrived before their sender was a known member.
     early: HashMap<Actor, (Option<Meta>, bool)>,
-    /// Pairs of alive nodes that are called the same.
+    /// Pairs of live nodes with the same name.
     pub duplicates: Vec<(Identity, Identity)>,
     /// How many rows were shown at the last [`Roster::check_names`].
     shown: usize,
@@ -210,13 +210,13 @@ impl Roster {
         self.rows().filter(|row| row.state.active()).map(|row| row.identity).collect()
     }
 
-    /// The row of `actor`, to change it.
+    /// The row of `actor`, mutably.
     pub fn row_mut(&mut self, actor: Actor) -> Option<&mut MemberRecord> {
         self.rows.get_mut(&actor)
     }
 
-    /// Updates the roster from foca's `membership`; returns what changed.
-    /// For `moving` a node that has come is taken for the one of its name that may be gone.
+    /// Updates the roster from foca's `membership`, and returns the changes. For the duration
+    /// `moving`, a new node is assumed to replace a node with the same name that may be gone.
     pub fn refresh<'a>(
         &mut self,
         now: Instant,
@@ -225,7 +225,7 @@ impl Roster {
         membership: impl Iterator<Item = &'a Member<Identity>>,
     ) -> Vec<Event> {
         let mut events = Vec::new();
-        // foca knows a node that moved at both addresses: it is where it is not down.
+        // foca lists a node that moved at both addresses. Prefer the one that is not down.
         let rank =
             |member: &Member<Identity>| (member.state() != State::Down, member.id().generation);
         let mut latest: BTreeMap<Actor, &Member<Identity>> = BTreeMap::new();
@@ -261,7 +261,7 @@ impl Roster {
             let since = now;
             let before = self.rows.values().filter(|old| old.identity.address == identity.address);
             let before = before.map(|old| old.first_seen).min();
-            // A node that starts again at its address has not moved there.
+            // A restart at the same address does not count as a move.
             let first_seen = before.unwrap_or(now);
             let (meta_requested, last_contact, shares_name) = (None, None, false);
             let round_trips = RoundTrips::default();
@@ -297,9 +297,9 @@ impl Roster {
         }
     }
 
-    /// Removes rows whose node is back under another boot or address, and those gone for long.
+    /// Removes expired rows, and rows whose node returned with another boot or address.
     fn remove_gone(&mut self, now: Instant, own: Own<'_>, moving: Duration) {
-        // A node that is there holds its address, by whatever clock it started.
+        // An active node owns its address, regardless of its generation.
         let mut holds = HashMap::new();
         for row in self.rows.values() {
             let rank = (row.state.active(), row.identity.generation, row.identity.actor);
@@ -342,7 +342,7 @@ impl Roster {
         newest
     }
 
-    /// Receives a node's name, version and so on; whether they were new.
+    /// Stores a node's metadata, and returns whether it changed a known member.
     pub fn receive_meta(&mut self, meta: Meta) -> bool {
         match self.rows.get_mut(&meta.actor) {
             Some(row) => {
@@ -367,7 +367,7 @@ impl Roster {
         }
     }
 
-    /// Receives a node's announcement that it leaves; whether that was new.
+    /// Records that a node is leaving, and returns whether that changed a known member.
     pub fn receive_leaving(&mut self, actor: Actor) -> bool {
         match self.rows.get_mut(&actor) {
             Some(row) => {
@@ -384,16 +384,15 @@ impl Roster {
     }
 
     fn early(&mut self, actor: Actor) -> &mut (Option<Meta>, bool) {
-        // Early reports are requested again when they are missing; so they may be dropped.
+        // Early reports can be dropped safely, because missing metadata is requested again.
         if self.early.len() >= crate::cluster::MOST_MEMBERS {
             self.early.clear();
         }
         self.early.entry(actor).or_default()
     }
 
-    /// Records pairs of alive nodes with one name, this node (`identity`) included, when none can
-    /// be the other before a restart any more. Returns whether other rows are to be shown than
-    /// before.
+    /// Records pairs of live nodes with the same name, including this node (`identity`), once a
+    /// restart can no longer explain them. Returns whether the number of listed rows changed.
     pub fn check_names(
         &mut self,
         now: Instant,
@@ -424,7 +423,7 @@ impl Roster {
         std::mem::replace(&mut self.shown, shown) != shown
     }
 
-    /// All members for people, this node first; one row for a node that moves.
+    /// Returns all members for display, this node first. A node that moved appears once.
     pub fn views(&self, now: Instant, own: MemberView, moving: Duration) -> Vec<MemberView> {
         let newest = self.newest();
         let ours = (&*own.name.0, own.since);
@@ -436,7 +435,7 @@ impl Roster {
     }
 }
 
-/// Whether a row is this node before a restart, or the peer that came last under its name.
+/// Whether `row` is a previous boot of this node or of the newest peer with the same name.
 fn is_former(
     row: &MemberRecord,
     now: Instant,

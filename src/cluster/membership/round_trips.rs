@@ -1,5 +1,5 @@
-//! How long peers take to answer: the time from foca's probe of a peer to its own ack. Probes go on
-//! as long as there are peers, so this costs no datagram.
+//! Measures the round-trip time from a foca probe to the peer's direct ack. Probes run whenever
+//! there are peers, so this adds no traffic.
 
 use std::time::{Duration, Instant};
 
@@ -7,14 +7,14 @@ use foca::ProbeNumber;
 
 use crate::base::Actor;
 
-/// Answers of which the one in the middle is shown: a datagram that waited, for a challenge or for a
-/// busy node, says nothing of the usual ones.
+/// Number of samples for the median, which discounts datagrams delayed by a challenge or a busy
+/// node.
 const KEPT: usize = 5;
 
-/// A probe: of whom, and its number.
+/// A probe's target and number.
 pub type Probe = (Actor, ProbeNumber);
 
-/// The probe that waits for its answer, and the time that the last answer took.
+/// The pending probe and the last measured round-trip time.
 #[derive(Debug, Default)]
 pub struct Stopwatch {
     probe: Option<(Probe, Instant)>,
@@ -22,19 +22,19 @@ pub struct Stopwatch {
 }
 
 impl Stopwatch {
-    /// A probe was sent.
+    /// Records that a probe was sent.
     pub fn probed(&mut self, now: Instant, probe: Probe) {
         self.probe = Some((probe, now));
     }
 
-    /// An ack came, from the probed peer itself.
+    /// Records a direct ack from the probed peer.
     pub fn answered(&mut self, now: Instant, ack: Probe) {
         if let Some((_, at)) = self.probe.take_if(|(probe, _)| *probe == ack) {
             self.took = Some((ack.0, now.saturating_duration_since(at)));
         }
     }
 
-    /// Takes what the last answer took, and whose it was.
+    /// Takes the last measurement: the peer and its round-trip time.
     pub fn take(&mut self) -> Option<(Actor, Duration)> {
         self.took.take()
     }
@@ -45,7 +45,7 @@ impl Stopwatch {
 pub struct RoundTrips(Vec<Duration>);
 
 impl RoundTrips {
-    /// Adds the latest one.
+    /// Adds a sample.
     pub fn record(&mut self, took: Duration) {
         if self.0.len() == KEPT {
             self.0.remove(0);
@@ -53,7 +53,7 @@ impl RoundTrips {
         self.0.push(took);
     }
 
-    /// The one in the middle; `None`: the peer has not answered yet.
+    /// Returns the median, or `None` if the peer has not responded yet.
     pub fn usual(&self) -> Option<Duration> {
         let mut sorted = self.0.clone();
         sorted.sort_unstable();
