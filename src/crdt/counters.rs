@@ -6,19 +6,19 @@
 //!             └ earlier tenures ──────────┘└ merged ┘└─ news ────┘
 //! ```
 //!
-//! An actor that stopped tracking a key and begins again starts a new *tenure*, at or above
-//! everything it reported before. Only what lies above both the tenure's beginning and what is
-//! known has been spent and not been merged yet.
+//! An actor that resumes tracking a key starts a new *tenure*, at or above every total that it
+//! reported before. Only the amount above both the start of the tenure and the known total is
+//! spending that has not been merged yet.
 //!
-//! Only the low 32 bits of a total are kept, and compared as serial numbers are (RFC 1982): of two
-//! totals less than 2³¹ apart it is clear which is the newer.
+//! Only the low 32 bits of a total are kept. They are compared with serial number arithmetic (RFC
+//! 1982), which orders totals that are less than 2³¹ apart.
 
 /// An actor's report of its spending of one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CounterReport {
-    /// Tokens spent, cumulative; the low bits.
+    /// The low 32 bits of the cumulative number of tokens spent.
     pub total: u32,
-    /// The part of `total` in the present tenure; stops at its maximum.
+    /// The part of `total` spent in the current tenure. Saturates at the maximum value.
     pub tenure: u32,
     /// How many of the tokens still matter to a node that learns of the key for the first time.
     pub recent: u32,
@@ -29,15 +29,14 @@ pub struct CounterReport {
 pub struct Counter(u32);
 
 impl Counter {
-    /// The counter of an actor of which nothing was known, and how much of what it spent still
-    /// matters.
+    /// Creates a counter from an actor's first report, and returns the tokens to debit for it.
     pub fn first(report: CounterReport) -> (Counter, u32) {
         (Counter(report.total), report.tenure.min(report.recent))
     }
 
-    /// Merges a report and returns how much of it is new and still matters: over any order, loss
-    /// and repetition these sum up to what the newest total says. After a silence it is no more
-    /// than what is recent, as older tokens have long been refilled.
+    /// Merges a report and returns the tokens to debit for it. The results add up to the newest
+    /// total regardless of reordering, loss or duplication. With `after_silence`, the result is
+    /// capped at `recent`, because older tokens have already been refilled.
     pub fn merge(&mut self, report: CounterReport, after_silence: bool) -> u32 {
         let ahead = report.total.wrapping_sub(self.0);
         if ahead > i32::MAX as u32 {
@@ -98,7 +97,7 @@ mod tests {
         let (mut counter, first) =
             Counter::first(CounterReport { total: 500, tenure: 500, recent: 20 });
         assert_eq!(first, 20);
-        // The key was evicted, and comes back above another one's total.
+        // The key was evicted, and its new tenure starts above another key's total.
         assert_eq!(counter.merge(CounterReport { total: 903, tenure: 3, recent: 3 }, false), 3);
         assert_eq!(counter.merge(CounterReport { total: 913, tenure: 13, recent: 13 }, false), 10);
     }

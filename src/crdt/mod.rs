@@ -1,5 +1,5 @@
-//! Values that any two nodes can merge in any order, any number of times. Pure; the laws are proved
-//! by property tests.
+//! Conflict-free replicated data types: values that nodes can merge in any order, any number of
+//! times. They do no I/O, and property tests check the merge laws.
 //!
 //! - [`Counter`]: a grow-only total of one actor, merged by max; a merge returns by how much the
 //!   total grew, so that it can be debited exactly once.

@@ -1,9 +1,9 @@
-//! Registers: the last write wins, by version and then by writer. With the writer as part of the
-//! key (an observer's verdict on a backend) there is no other writer, and the version is the
-//! writer's own sequence number.
+//! Last-writer-wins registers, ordered by version and then by writer. If the writer is part of the
+//! key, as with an observer's verdict on a backend, the register has a single writer and the
+//! version is that writer's sequence number.
 //!
-//! A writer never gives one version to two values; so equal (version, writer) means equal value,
-//! and merging is commutative, associative and idempotent.
+//! A writer never uses one version for two values, so equal (version, writer) implies an equal
+//! value, and merging is commutative, associative and idempotent.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -11,18 +11,18 @@ use std::time::Instant;
 
 use crate::base::Actor;
 
-/// A value with what decides between two of them.
+/// A value with the version and writer that resolve conflicts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Register<V> {
-    /// Rises with every write of the key.
+    /// Increases with every write of the key.
     pub version: u64,
-    /// Its writer; the greater wins between equal versions.
+    /// The writer. The greater writer wins between equal versions.
     pub writer: Actor,
-    /// What was written.
+    /// The written value.
     pub value: V,
 }
 
-/// The newest known register of each key, at most so many.
+/// A bounded map from each key to its newest known register.
 #[derive(Debug)]
 pub struct Registers<K, V> {
     entries: HashMap<K, Entry<V>>,
@@ -39,19 +39,19 @@ struct Entry<V> {
 }
 
 impl<K: Eq + Hash, V> Registers<K, V> {
-    /// Empty, for at most `most` keys.
+    /// Creates an empty map for at most `most` keys.
     pub fn new(most: usize) -> Self {
         Registers { entries: HashMap::new(), most, refused: 0, full_until: None }
     }
 
-    /// Keeps the newer of the known register and this one; true when this one is kept and was not
-    /// known. An unknown key that finds no room is refused and counted.
+    /// Stores `register` if it is newer than the known one, and returns whether it was stored. If
+    /// the map is full, a new key is rejected and counted.
     pub fn merge(&mut self, key: K, register: Register<V>, now: Instant) -> bool {
         if let Some(entry) = self.entries.get_mut(&key) {
             let known = (entry.register.version, entry.register.writer);
             let received = (register.version, register.writer);
             if received >= known {
-                // Receiving the same again shows that it still holds.
+                // Receiving the same write again shows that it is still current.
                 entry.refreshed = entry.refreshed.max(now);
             }
             let newer = received > known;
@@ -80,22 +80,23 @@ impl<K: Eq + Hash, V> Registers<K, V> {
         self.entries.get(key).map(|entry| &entry.register)
     }
 
-    /// The newest known register of `key`, to add to what it says.
+    /// The newest known register of `key`, mutably.
     pub fn register_mut(&mut self, key: &K) -> Option<&mut Register<V>> {
         self.entries.get_mut(key).map(|entry| &mut entry.register)
     }
 
-    /// Every key with its register and when it was last received, in no order.
+    /// Iterates over each key, its register and when it was last received, in arbitrary order.
     pub fn iter(&self) -> impl Iterator<Item = (&K, &Register<V>, Instant)> {
         self.entries.iter().map(|(key, entry)| (key, &entry.register, entry.refreshed))
     }
 
-    /// Keeps only what `keep` says; it sees key, register and when it was last received.
+    /// Retains the entries for which `keep` returns true, given the key, the register and when it
+    /// was last received.
     pub fn retain(&mut self, mut keep: impl FnMut(&K, &Register<V>, Instant) -> bool) {
         self.entries.retain(|key, entry| keep(key, &entry.register, entry.refreshed));
     }
 
-    /// Most keys that can be held.
+    /// Maximum number of keys.
     pub fn most(&self) -> usize {
         self.most
     }
@@ -105,28 +106,28 @@ impl<K: Eq + Hash, V> Registers<K, V> {
         self.entries.len() < self.most
     }
 
-    /// Until when no key can make room, as the last search for one found: a peer may offer more than
-    /// fits again and again. A change ends it.
+    /// Returns the time until which no key can be evicted, as found by the last search. This avoids
+    /// repeated searches when a peer keeps offering more than fits. Storing a register clears it.
     pub fn full_until(&self) -> Option<Instant> {
         self.full_until
     }
 
-    /// Records the result of a search for room.
+    /// Records that no key can be evicted before `until`.
     pub fn set_full_until(&mut self, until: Instant) {
         self.full_until = Some(until);
     }
 
-    /// Keys held.
+    /// Number of keys.
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// No keys held.
+    /// Whether there are no keys.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    /// Keys that found no room, cumulative.
+    /// Total number of keys rejected because the map was full.
     pub fn refused(&self) -> u64 {
         self.refused
     }
@@ -143,7 +144,7 @@ mod tests {
 
     fn write(version: u64, writer: u64) -> Register<(u64, u64)> {
         let actor = Actor { node: NodeId(writer), boot: BootId::new(1) };
-        // The value is made from version and writer: one value per write, as writers promise.
+        // Derive the value from the version and writer, so that each write has exactly one value.
         Register { version, writer: actor, value: (version, writer) }
     }
 

@@ -1,4 +1,4 @@
-//! The loop of the agent: it hands the machine what comes, and does what the machine says.
+//! The agent's event loop, which feeds inputs to the machine and carries out its outputs.
 
 use std::collections::HashMap;
 use std::io;
@@ -31,14 +31,14 @@ use crate::traffic::{OwnerReply, OwnerRequest};
 
 /// A leaving node abandons its handover after this long without progress.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Datagrams, or requests, read before anything else gets its turn.
+/// Maximum number of datagrams or requests read before other events are handled.
 const BATCH: usize = 64;
-/// Between two times that metrics are published.
+/// Interval at which metrics are published.
 const METRICS_INTERVAL: Duration = Duration::from_millis(100);
-/// Longest difference between the machine's clock and the system's, milliseconds.
+/// Maximum tolerated difference between the machine's clock and the system clock, in milliseconds.
 const MAX_CLOCK_DIFFERENCE: u64 = 1000;
 
-/// The agent between two restarts.
+/// The state of one run of the agent, which is discarded when the agent restarts.
 pub(super) struct AgentLoop<'a> {
     agent: &'a Agent,
     socket: UdpSocket,
@@ -46,7 +46,7 @@ pub(super) struct AgentLoop<'a> {
     streams: Streams,
     seeds_sender: Sender<Seeds>,
     seeds: Receiver<Seeds>,
-    /// This node's answers to the questions of peers.
+    /// Carries this node's responses to queries from peers.
     answer_sender: Sender<NodeAnswer>,
     answers: Receiver<NodeAnswer>,
     open_calls: HashMap<CallId, oneshot::Sender<Vec<PeerAnswer>>>,
@@ -58,12 +58,12 @@ pub(super) struct AgentLoop<'a> {
     open_requests: HashMap<RequestId, QueuedRequest>,
     usage_saver: Option<UsageSaver<'a>>,
     last_request: u64,
-    /// While this node is about to leave: when it started to, and where to report that it has left.
+    /// While this node is leaving: when it started, and where to report completion.
     leaving: Option<(Instant, oneshot::Sender<()>)>,
     metrics_due: Instant,
 }
 
-/// An answer for the peer that asked by this stream; `None`: there is none.
+/// The response, if any, to the query on a stream.
 type NodeAnswer = (StreamId, Option<Vec<u8>>);
 
 /// An event that woke the loop.
@@ -79,7 +79,7 @@ enum Action {
 }
 
 impl<'a> AgentLoop<'a> {
-    /// Takes the agent's sockets over; to be called inside a runtime.
+    /// Registers the agent's sockets with the runtime. Must be called inside a Tokio runtime.
     pub(super) fn open(
         agent: &'a Agent,
         machine: GossipMachine,
@@ -113,7 +113,7 @@ impl<'a> AgentLoop<'a> {
         })
     }
 
-    /// Publishes the first status, in which this node sees itself at least.
+    /// Publishes the first status, which lists at least this node.
     pub(super) fn begin(&mut self) {
         self.machine.handle(time::now(), Input::Tick);
         self.agent.members.publish(self.machine.members());
@@ -121,7 +121,7 @@ impl<'a> AgentLoop<'a> {
         self.publish();
     }
 
-    /// Runs until the channel of commands closes.
+    /// Runs until the command channel closes.
     pub(super) async fn run(
         &mut self,
         commands: &mut Receiver<AgentCommand>,
@@ -185,7 +185,7 @@ impl<'a> AgentLoop<'a> {
         }
     }
 
-    /// Leaves, once the peers have received what this node knew.
+    /// Completes a pending leave once the rate limit handover has finished, stalled or timed out.
     fn leave(&mut self) {
         let now = time::now();
         let ready = |(since, _): &mut (Instant, _)| {
@@ -204,7 +204,7 @@ impl<'a> AgentLoop<'a> {
     }
 
     fn receive(&mut self) {
-        // One byte more than the longest datagram of gossip, so that a longer one is recognized.
+        // The extra byte makes oversized datagrams detectable.
         let mut buffer = [0; MAX_DATAGRAM + 1];
         for _ in 0..BATCH {
             match self.socket.try_recv_from(&mut buffer) {
@@ -213,7 +213,7 @@ impl<'a> AgentLoop<'a> {
                     let bytes = &buffer[..length];
                     self.machine.handle(time::now(), Input::Datagram { from, bytes });
                 }
-                // Nothing left, or the echo of something that could not be delivered.
+                // Either the socket is drained, or it reports an error from an earlier send.
                 Err(_) => return,
             }
         }
@@ -309,7 +309,7 @@ impl<'a> AgentLoop<'a> {
         }
     }
 
-    /// Has the node answer a peer, while gossip goes on.
+    /// Passes a peer's query to the node without blocking gossip.
     fn ask_node(&self, stream: StreamId, question: Vec<u8>) {
         let answer = self.agent.deps.questions.ask(question);
         let answers = self.answer_sender.clone();
@@ -322,7 +322,7 @@ impl<'a> AgentLoop<'a> {
         });
     }
 
-    /// A datagram that cannot be sent now is lost, as any datagram may be.
+    /// Drops the datagram if it cannot be sent immediately, since gossip tolerates loss.
     fn send(&self, to: SocketAddr, bytes: &[u8]) {
         let to = match to {
             SocketAddr::V4(v4) if self.agent.bound.is_ipv6() => {
@@ -335,8 +335,7 @@ impl<'a> AgentLoop<'a> {
         }
     }
 
-    /// Hands what should outlive the process to the state's writer: it writes when the disk is
-    /// ready.
+    /// Passes the state to the writer thread, without waiting for the disk.
     fn persist(&self) {
         let state = self.machine.state(time::now());
         *self.agent.state.lock() = state.clone();

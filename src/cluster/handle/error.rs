@@ -1,4 +1,4 @@
-//! Why a node cannot take part in its cluster.
+//! Errors from starting a cluster node.
 
 use std::io;
 use std::net::SocketAddr;
@@ -6,10 +6,10 @@ use std::net::SocketAddr;
 use crate::cluster::state::DirError;
 use crate::net::port_in_use;
 
-/// Why a node cannot take part.
+/// Why a cluster node cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {
-    /// The gossip socket.
+    /// The gossip socket cannot be bound.
     #[error(
         "cannot listen for gossip at {address} (UDP): {error}; {}change `cluster.bind_addr`",
         match error.kind() {
@@ -18,24 +18,24 @@ pub enum ClusterError {
         }
     )]
     Bind {
-        /// Where.
+        /// The bind address.
         address: SocketAddr,
-        /// Why not.
+        /// The underlying error.
         error: io::Error,
     },
-    /// The listener of push/pull.
+    /// The push/pull listener cannot be bound.
     #[error(
         "cannot listen for push/pull at {address} (TCP): {error}{}; change `cluster.sync_addr`, \
          which defaults to `cluster.bind_addr`",
         port_in_use(.error, .address).map(|holder| format!("; {holder}")).unwrap_or_default()
     )]
     BindSync {
-        /// Where.
+        /// The bind address.
         address: SocketAddr,
-        /// Why not.
+        /// The underlying error.
         error: io::Error,
     },
-    /// Plaintext and a public address.
+    /// An address is public while gossip is plaintext.
     #[error(
         "`cluster.{field}`: {address} is a public address and gossip is plaintext; set \
          `cluster.keys_file` to encrypt gossip (`tidegate keys generate` creates the \
@@ -50,10 +50,10 @@ pub enum ClusterError {
     /// An advertised address that no peer can send to.
     #[error("`cluster.advertise_addr`: {0} is not an address that peers can send to")]
     Advertise(SocketAddr),
-    /// The state directory.
+    /// The state directory is in use by another node.
     #[error(transparent)]
     State(#[from] DirError),
-    /// The system gives no thread.
+    /// A thread cannot be started.
     #[error("cannot start the gossip thread: {0}")]
     Thread(io::Error),
 }

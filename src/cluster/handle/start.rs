@@ -1,5 +1,4 @@
-//! The start of a node in its cluster: its plan is checked, its sockets are bound, its state is read,
-//! and the agent runs.
+//! Cluster startup: validates the plan, binds the sockets, loads the state and starts the agent.
 
 use std::collections::HashMap;
 use std::io;
@@ -30,9 +29,9 @@ use crate::net::socket_registry::{Registration, SocketRegistry};
 const LOG: &str = "tidegate::cluster::handle";
 
 impl Cluster {
-    /// Binds the gossip socket and starts the agent on a thread of its own. The node is alone
-    /// until a seed answers; seeds need not be there, nor be resolvable yet. May wait a second for
-    /// names when the advertised address depends on them.
+    /// Binds the gossip socket and starts the agent on a dedicated thread. The node is alone until
+    /// a seed responds; seeds need not be running or resolvable yet. May briefly wait for DNS if
+    /// the advertised address depends on it.
     ///
     /// # Errors
     /// The socket cannot be bound, or a public address is used although gossip is plaintext.
@@ -134,14 +133,14 @@ impl Cluster {
     }
 }
 
-/// Listens for push/pull: beside gossip, at the same port, unless the plan says otherwise.
+/// Binds the push/pull listener, by default to the same address and port as gossip.
 fn listen(
     sockets: &SocketRegistry,
     plan: &ClusterPlan,
     gossip: SocketAddr,
 ) -> Result<(TcpListener, SocketAddr, Registration), ClusterError> {
     let bind = |address: SocketAddr| {
-        // Peers call a node at an address of its own: one that moves between hosts is another's.
+        // Require an assigned address, because a floating one may lead peers to another host.
         if !has_address(address) {
             return Err(io::ErrorKind::AddrNotAvailable.into());
         }
@@ -149,7 +148,7 @@ fn listen(
         let bound = listener.local_addr()?;
         Ok((listener, bound, registration))
     };
-    // The system chose a port of its own: that it is free for UDP does not make it so for TCP.
+    // The kernel chose the UDP port, and the same TCP port may be in use.
     if plan.sync == plan.bind && plan.bind.port() == 0 {
         let beside = bind(gossip).or_else(|_: io::Error| bind(plan.sync));
         return beside.map_err(|error| ClusterError::BindSync { address: gossip, error });
@@ -157,7 +156,7 @@ fn listen(
     bind(plan.sync).map_err(|error| ClusterError::BindSync { address: plan.sync, error })
 }
 
-/// This node's id, the state that it kept, and the writer that will keep it from now on.
+/// Returns this node's ID, its saved state and the state writer.
 fn load_state(
     plan: &ClusterPlan,
     overrides: &Arc<Overrides>,
@@ -191,7 +190,7 @@ fn load_state(
     Ok((node, state, Some(writer.map_err(ClusterError::Thread)?)))
 }
 
-/// Logs at every start whether gossip can be forged, and how to mend that.
+/// Logs whether gossip can be forged, and how to prevent that.
 fn log_security(address: SocketAddr, local: bool, sealed: bool, until: Option<u64>) {
     let until = until.filter(|until| *until > time::unix_ms());
     match (sealed, until) {
@@ -217,7 +216,8 @@ fn log_security(address: SocketAddr, local: bool, sealed: bool, until: Option<u6
     }
 }
 
-/// Refuses plaintext gossip on public networks, unless the plan allows it in words.
+/// Rejects a wildcard advertised address, and plaintext gossip on public networks unless
+/// `cluster.insecure` is set.
 fn check(plan: &ClusterPlan) -> Result<(), ClusterError> {
     if let Some(address) = plan.advertise
         && address.ip().is_unspecified()

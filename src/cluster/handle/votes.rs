@@ -1,4 +1,4 @@
-//! What the peers think of backends, and who checks them, for the pools.
+//! Provides backend pools with the peers' health votes and the nodes that share the checks.
 
 use std::sync::Arc;
 

@@ -514,7 +514,7 @@ impl GossipMachine {
             }
         }
         self.confirm_gone(now, &state);
-        // The members that it brought are taken over now.
+        // Apply any merged members to the roster immediately.
         self.roster_stale = true;
         self.next_maintenance = now;
     }

@@ -1,8 +1,7 @@
-//! Health of this node, as it can judge it itself. A node that receives nothing would declare all
-//! peers down; so while its probes of *several* peers fail, while it is suspected itself, or while
-//! its own event loop stalls, it waits longer before it declares a peer down and keeps its verdicts
-//! to itself. (After Lifeguard, Dadgar et al. 2017; one dead peer says nothing of this node and
-//! costs no time.)
+//! Local health, after Lifeguard (Dadgar et al., 2017). A node that receives nothing would declare
+//! all peers down. So while probes of *several* peers fail, the node is itself suspected, or its
+//! event loop stalls, it waits longer before declaring a peer down and withholds its verdicts. A
+//! single dead peer does not affect the score, and so does not delay detection.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -11,25 +10,25 @@ use crate::base::Actor;
 
 /// The worst score.
 pub const WORST: u32 = 8;
-/// From this score on own verdicts are not sent.
+/// At or above this score, local verdicts are not sent.
 const MUTED: u32 = 4;
 
-/// Health score of this node: 0 is good, [`WORST`] is worst.
+/// This node's health score, from 0 (healthy) to [`WORST`].
 #[derive(Debug)]
 pub struct LocalHealth {
-    /// Failed probes older than this do not count any more.
+    /// How long a failed probe counts.
     memory: Duration,
     points: u32,
     failed: VecDeque<(Instant, Actor)>,
 }
 
 impl LocalHealth {
-    /// A good score.
+    /// Creates a healthy score.
     pub fn new(memory: Duration) -> Self {
         LocalHealth { memory, points: 0, failed: VecDeque::new() }
     }
 
-    /// A probe of `peer` was not answered, nor by detours.
+    /// Records that both the direct and the indirect probes of `peer` failed.
     pub fn probe_failed(&mut self, now: Instant, peer: Actor) {
         while self.failed.front().is_some_and(|(at, _)| now.duration_since(*at) > self.memory) {
             self.failed.pop_front();
@@ -43,8 +42,8 @@ impl LocalHealth {
         }
     }
 
-    /// Probes were answered: those that failed before were not this node's fault. (Otherwise one
-    /// dead peer and a single lost datagram would keep a small cluster in doubt.)
+    /// Records successful probes, which show that earlier failures were not caused by this node.
+    /// Otherwise one dead peer and one lost datagram would keep a small cluster's scores raised.
     pub fn probes_answered(&mut self, number: u32) {
         if number > 0 {
             self.failed.clear();
@@ -62,12 +61,12 @@ impl LocalHealth {
         self.worse(if lag >= Duration::from_secs(1) { 3 } else { 1 });
     }
 
-    /// 0 is good, [`WORST`] is worst.
+    /// Returns the score, from 0 (healthy) to [`WORST`].
     pub fn points(&self) -> u32 {
         self.points
     }
 
-    /// Whether own verdicts should be kept back.
+    /// Whether local verdicts should be withheld.
     pub fn muted(&self) -> bool {
         self.points >= MUTED
     }

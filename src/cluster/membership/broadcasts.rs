@@ -1,5 +1,5 @@
-//! foca's broadcast handler: it passes on items that are new, and puts them in an inbox. foca owns
-//! its handler and gives no access to it, so the inbox is shared.
+//! foca's broadcast handler, which forwards new items and puts them in an inbox. The inbox is
+//! shared because foca owns the handler and gives no access to it.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -12,8 +12,8 @@ use super::identity::Identity;
 use crate::base::Actor;
 use crate::cluster::wire::records::{Record, records};
 
-/// Writers remembered. When there are more (years of restarts, or a forger), all are forgotten:
-/// items that are still on their way are then broadcast once more, which is harmless.
+/// Maximum number of remembered writers. Beyond it (after years of restarts, or with forged
+/// writers), all are forgotten. Items in flight are then rebroadcast once, which is harmless.
 const MOST_WRITERS: usize = 2 * crate::cluster::MOST_MEMBERS;
 
 /// New items that have not been read yet.
@@ -27,7 +27,7 @@ impl Inbox {
     }
 }
 
-/// Key of an item: a newer one of the same kind by the same writer replaces it.
+/// Identifies an item. A newer item with the same kind and writer replaces the older one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct BroadcastKey {
     kind: u8,
@@ -82,8 +82,8 @@ impl foca::BroadcastHandler<Identity> for BroadcastFilter {
         data: &[u8],
         _: Option<&Identity>,
     ) -> Result<Option<BroadcastKey>, Infallible> {
-        // An item is one record. One that cannot be decoded is not passed on; the rest of the
-        // message stays good.
+        // An item is one record. An undecodable item is not forwarded, but does not invalidate the
+        // rest of the message.
         let Ok(Some(record)) = records(data).map(|all| all.into_iter().next()) else {
             return Ok(None);
         };

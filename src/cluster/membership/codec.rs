@@ -1,8 +1,8 @@
-//! Codec of foca's messages, and observations that are possible only while they are read.
+//! Encodes and decodes foca's messages, and records details that are visible only in them.
 //!
-//! A header or a member is one length byte and its encoding, so that a later version may append
-//! fields. foca gives no access to its codec, nor to the acks that it got or the generations that
-//! it read; so the codec records them in [`Observed`], which it shares with the driver.
+//! A header or member is a length byte followed by its encoding, so that later versions can append
+//! fields. foca does not expose its codec, the acks that it received or the generations that it
+//! read, so the codec records them in [`Observed`], which it shares with the driver.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -21,25 +21,25 @@ use crate::cluster::wire::encoding::{Undecodable, decode, encode};
 /// Observations of the codec, shared with the driver.
 #[derive(Debug)]
 pub struct Observed {
-    /// Generations above this one are refused; moves with the clock.
+    /// The highest accepted generation, which advances with the clock.
     pub ceiling: u64,
-    /// The member whose generation was refused, since this was last cleared.
+    /// The member whose generation was rejected since this field was last cleared.
     pub above_ceiling: Option<Identity>,
-    /// Sender of the datagram that is being read: foca's sender must be the same.
+    /// Sender of the current datagram, which must match the sender in foca's header.
     pub sender: Option<Actor>,
-    /// This node's actor and address: claims of others on it are recorded.
+    /// This node's actor and address, for detecting other claims on the address.
     pub own: (Actor, SocketAddr),
     /// This node's generation as last sent.
     pub generation: u64,
     /// The highest generation of another actor at this node's address, and that actor.
     pub claim: Option<(u64, Actor)>,
-    /// Members whose deaths are not believed, of those that the message tells of.
+    /// Members that the current message declares dead, but whose death is not believed.
     pub doubted: Vec<Identity>,
     /// Senders that know this node by a former generation.
     pub outdated: Vec<Identity>,
     /// Acks read, direct or forwarded, since this was last taken.
     pub acks: u32,
-    /// The last probe written, and the last direct ack read, since these were last taken.
+    /// The last probe sent and the last direct ack received, since these fields were last taken.
     pub probed: Option<Probe>,
     pub answered: Option<Probe>,
     /// This node's incarnation as last sent: it grows when foca refutes a suspicion.
@@ -53,7 +53,7 @@ pub struct SwimCodec(pub Arc<Mutex<Observed>>);
 /// Why a message cannot be encoded or decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
-    /// Not what it claims to be.
+    /// The encoding or an identity in it is invalid.
     #[error(transparent)]
     Undecodable(#[from] Undecodable),
     /// A generation more than a day ahead.
@@ -65,7 +65,7 @@ pub enum CodecError {
 }
 
 impl Observed {
-    /// Nothing observed yet; `identity` is this node's.
+    /// Creates an empty record for the local node `identity`.
     fn new(identity: Identity) -> Self {
         Observed {
             ceiling: u64::MAX,
@@ -90,7 +90,7 @@ impl SwimCodec {
         SwimCodec(Arc::new(Mutex::new(Observed::new(identity))))
     }
 
-    /// Whether an identity is plausible; records a claim on this node's address.
+    /// Validates an identity, and records it if it claims this node's address.
     pub fn check(&self, identity: &Identity) -> Result<(), CodecError> {
         if !identity.plausible() {
             return Err(Undecodable.into());
@@ -170,16 +170,16 @@ impl foca::Codec<Identity> for SwimCodec {
         let member: Member<Identity> = take(buf)?;
         self.check(member.id())?;
         if member.state() == State::Down && self.0.lock().doubted.contains(member.id()) {
-            // Says nothing of a member that is there.
+            // Alive at incarnation 0 has no effect on an active member.
             return Ok(Member::new(*member.id(), 0, State::Alive));
         }
         Ok(member)
     }
 }
 
-/// What a message says of members, as far as it can be read.
+/// Returns the member updates in a message, up to the first that cannot be decoded.
 pub fn updates(message: &[u8]) -> Vec<Member<Identity>> {
-    // The header, and how many members follow.
+    // Skip the header, then read the number of members.
     let rest = message.split_first().and_then(|(length, rest)| rest.get(usize::from(*length)..));
     let Some((number, mut rest)) = rest.and_then(|rest| rest.split_first_chunk()) else {
         return Vec::new();

@@ -1,8 +1,8 @@
-//! Identity of a node in foca: its actor, its address and a generation that decides between two
+//! A node's identity in foca: its actor, its address, and a generation that decides between two
 //! claims on one address.
 //!
-//! The actor is constant for the process; only the generation grows when the cluster has declared
-//! the node down and it comes back. So rows that it wrote stay its own over any rejoin.
+//! The actor is constant for the life of the process. Only the generation increases when a node
+//! rejoins after being declared down, so the node keeps ownership of the rows that it wrote.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::{Actor, BootId, GossipAddr, NodeId};
 
-/// A generation further ahead than this comes from no honest clock.
+/// A generation further in the future than this cannot come from a correct clock.
 pub const FURTHEST_AHEAD: Duration = Duration::from_secs(24 * 3600);
 
 /// A node as foca knows it.
@@ -19,14 +19,14 @@ pub const FURTHEST_AHEAD: Duration = Duration::from_secs(24 * 3600);
 pub struct Identity {
     /// The node and its boot.
     pub actor: Actor,
-    /// Address of its gossip.
+    /// Its gossip address.
     pub address: SocketAddr,
-    /// Unix milliseconds at start, or more: the greater one holds the address.
+    /// At least the start time in Unix milliseconds. The higher generation owns the address.
     pub generation: u64,
 }
 
 impl Identity {
-    /// The node at `address`, when nothing else is known of it.
+    /// Creates a placeholder for a node known only by its `address`.
     pub fn unknown(address: SocketAddr) -> Self {
         let actor = Actor { node: NodeId(0), boot: BootId::new(0) };
         Identity { actor, address, generation: 0 }
@@ -37,12 +37,12 @@ impl Identity {
         Some(self.actor.node).filter(|node| node.0 != 0)
     }
 
-    /// The address by its role.
+    /// Returns the address as a `GossipAddr`.
     pub fn gossip(&self) -> GossipAddr {
         GossipAddr(self.address)
     }
 
-    /// Whether this can be a node at all: ids that fit the header, an address to send to.
+    /// Whether the IDs fit the datagram header and the address is a valid destination.
     pub fn plausible(&self) -> bool {
         self.actor.boot == BootId::new(self.actor.boot.bits())
             && self.address.port() != 0
@@ -56,8 +56,8 @@ pub fn max_generation(unix_ms: u64) -> u64 {
     unix_ms.saturating_add(FURTHEST_AHEAD.as_millis() as u64)
 }
 
-/// The generation to start with: the clock's, unless a later one was seen at this node's address
-/// (the clock may have been set back since).
+/// Returns the initial generation: the current time, unless a later generation was seen at this
+/// node's address, as after the clock was set back.
 pub fn generation(unix_ms: u64, highest_seen: u64) -> u64 {
     unix_ms.max(highest_seen.saturating_add(1))
 }

@@ -1,12 +1,12 @@
-//! Schedule of attempts to join: when to contact which addresses. foca announces itself only while
-//! it is connected, so a node that was cut off would stay alone for ever; this schedule never ends.
+//! Schedules join attempts. foca announces a node only while it is connected, so a partitioned node
+//! would otherwise stay alone forever. This schedule never ends.
 //!
-//! - alone: every second all seeds, resolved anew, and some of the peers that were there before; those
-//!   that have left too, for one may be back while the seeds are gone. Four times as often at first: a
-//!   join takes eight datagrams, and some may be lost;
-//! - not alone: the seeds that are not among the members, after 1 s, 2 s, 4 s, … 60 s, then every
-//!   60 s (another part of the cluster may be behind a seed);
-//! - peers that were lost: one of them every 2 s, after an hour every 10 s.
+//! - Without peers: every second, contact all seeds (resolved again) and some previous peers. This
+//!   includes peers that left, which may be back while the seeds are gone. The first attempts are
+//!   four times as frequent, because a join takes eight datagrams and some may be lost.
+//! - With peers: contact the seeds that are not members after 1 s, 2 s, 4 s and so on, up to every
+//!   60 s, because a seed may belong to another partition of the cluster.
+//! - Lost peers: contact one every 2 s, or every 10 s after an hour.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -18,26 +18,26 @@ use rand::seq::IteratorRandom;
 use super::roster::FAILED_KEPT;
 
 const ALONE: Duration = Duration::from_secs(1);
-/// While newly alone.
+/// Contact interval just after this node becomes alone.
 const NEWLY_ALONE: Duration = Duration::from_millis(250);
-/// How long that is.
+/// How long `NEWLY_ALONE` applies.
 const NEWLY: Duration = Duration::from_secs(3);
 const RAREST: Duration = Duration::from_secs(60);
 const LOST: Duration = Duration::from_secs(2);
-/// From a peer's loss to contacting it.
+/// Delay before the first contact with a lost peer.
 const FIRST_LOST: Duration = Duration::from_millis(500);
 const LONG_LOST: Duration = Duration::from_secs(10);
-/// From here on a lost peer counts as long lost.
+/// Time after which a lost peer is contacted less often.
 const LONG: Duration = Duration::from_secs(3600);
-/// Lost peers remembered; the longest lost give way.
+/// Maximum number of remembered lost peers. Beyond it, the oldest is dropped.
 const MOST_LOST: usize = 256;
-/// Lost peers contacted at once while alone.
+/// Number of lost peers contacted in each round while alone.
 const AT_ONCE: usize = 8;
 
 /// Addresses to contact now.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct ContactPlan {
-    /// Resolve the seeds and contact all that are not the address of a member.
+    /// Whether to resolve the seeds and contact those that are not members.
     pub seeds: bool,
     /// Lost peers.
     pub lost: Vec<SocketAddr>,
@@ -47,18 +47,18 @@ pub struct ContactPlan {
 #[derive(Debug)]
 pub struct RejoinSchedule {
     alone: bool,
-    /// Since when it is so.
+    /// When `alone` last changed.
     since: Instant,
     wait: Duration,
     seeds_due: Instant,
     lost_due: Instant,
     lost: BTreeMap<SocketAddr, Instant>,
-    /// Peers that have left, in that order.
+    /// Peers that have left, oldest first.
     left: VecDeque<SocketAddr>,
 }
 
 impl RejoinSchedule {
-    /// Alone, and due at once.
+    /// Creates a schedule for a node without peers, which is due immediately.
     pub fn new(now: Instant) -> Self {
         RejoinSchedule {
             alone: true,
@@ -76,7 +76,8 @@ impl RejoinSchedule {
         if self.lost.is_empty() { self.seeds_due } else { self.seeds_due.min(self.lost_due) }
     }
 
-    /// Sets whether this node has no peer. When it is alone again, contacts are due at once.
+    /// Sets whether this node has no peers. If it has just become alone, contacts are due
+    /// immediately.
     pub fn alone(&mut self, now: Instant, alone: bool) {
         if alone == self.alone {
             return;
@@ -87,7 +88,7 @@ impl RejoinSchedule {
         self.seeds_due = if alone { now } else { now + ALONE };
     }
 
-    /// A peer does not answer: it may be behind a cut, or be restarting.
+    /// Records an unresponsive peer, which may be partitioned or restarting.
     pub fn lost(&mut self, now: Instant, address: SocketAddr) {
         self.lost.insert(address, now);
         if self.lost.len() > MOST_LOST {
@@ -97,13 +98,13 @@ impl RejoinSchedule {
         self.lost_due = self.lost_due.min(now + FIRST_LOST);
     }
 
-    /// A peer is there.
+    /// Stops contacting `address`.
     pub fn found(&mut self, address: SocketAddr) {
         self.lost.remove(&address);
         self.left.retain(|left| *left != address);
     }
 
-    /// A peer has left. It is not expected back, and contacted only while this node is alone.
+    /// Records a peer that left. It is contacted only while this node is alone.
     pub fn left(&mut self, address: SocketAddr) {
         self.found(address);
         self.left.push_back(address);
@@ -112,14 +113,14 @@ impl RejoinSchedule {
         }
     }
 
-    /// Whether a peer that was there a while ago does not answer: one that went days ago may have
+    /// Whether any peer was lost recently. A peer lost days ago does not count, as it may have
     /// moved.
     pub fn misses_any(&self, now: Instant) -> bool {
         self.lost.values().any(|since| now.saturating_duration_since(*since) <= FAILED_KEPT)
     }
 
-    /// Makes contacts with lost peers due now: the cluster took this node for dead, and may be as
-    /// wrong about them.
+    /// Makes contact with lost peers due immediately. Used when the cluster wrongly declared this
+    /// node dead, because it may be wrong about them too.
     pub fn contact_lost_now(&mut self, now: Instant) {
         self.lost_due = now;
     }

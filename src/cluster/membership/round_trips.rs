@@ -87,7 +87,7 @@ mod tests {
     fn one_late_answer_changes_nothing_and_a_longer_way_does() {
         let mut trips = RoundTrips::default();
         assert_eq!(trips.usual(), None);
-        // The first one waited for a challenge.
+        // The first sample was delayed by a challenge.
         for (took, usual) in [(4, 4), (2, 2), (2, 2), (500, 2), (2, 2), (9, 2), (9, 9)] {
             trips.record(took * MS);
             assert_eq!(trips.usual(), Some(usual * MS));

@@ -1,11 +1,11 @@
-//! foca's timers, in the order they are due. Inside the machine, so that none is ever lost: a probe
-//! cycle whose timer vanished never runs again.
+//! A priority queue for foca's timers. It lives inside the machine so that no timer can be lost,
+//! because a probe cycle that loses its timer never runs again.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::time::{Duration, Instant};
 
-/// Ordered by (time, `T`'s order, order of arrival).
+/// Timers ordered by due time, then by `T`, then by insertion order.
 #[derive(Debug)]
 pub struct Timers<T> {
     heap: BinaryHeap<Reverse<Due<T>>>,
@@ -15,7 +15,7 @@ pub struct Timers<T> {
 /// A timer that is due.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Due<T> {
-    /// When.
+    /// When it is due.
     pub at: Instant,
     /// When it was set.
     pub since: Instant,
@@ -44,7 +44,7 @@ impl<T: Ord> Default for Timers<T> {
 }
 
 impl<T: Ord> Timers<T> {
-    /// `timer` is due at `at`; `since` is kept with it.
+    /// Schedules `timer` for `at`. `since` is returned with it.
     pub fn push(&mut self, since: Instant, at: Instant, timer: T) {
         self.arrived += 1;
         self.heap.push(Reverse(Due { at, since, timer, arrived: self.arrived }));
@@ -63,8 +63,7 @@ impl<T: Ord> Timers<T> {
         self.heap.peek().map(|Reverse(due)| due.at)
     }
 
-    /// Puts all timers off: time has passed in which the process could not act (it was stopped),
-    /// and that should not count.
+    /// Postpones all timers, to discount time during which the process was paused.
     pub fn put_off(&mut self, by: Duration) {
         let heap = std::mem::take(&mut self.heap);
         self.heap = heap
@@ -73,12 +72,12 @@ impl<T: Ord> Timers<T> {
             .collect();
     }
 
-    /// Timers waiting.
+    /// Number of pending timers.
     pub fn len(&self) -> usize {
         self.heap.len()
     }
 
-    /// Whether no timer waits.
+    /// Whether no timer is pending.
     pub fn is_empty(&self) -> bool {
         self.heap.is_empty()
     }

@@ -58,7 +58,7 @@ pub struct Tombstones(BTreeMap<Actor, Tombstone>);
 impl Tombstones {
     /// Adds a tombstone for `member`.
     pub fn add(&mut self, now: Instant, member: &MemberRecord) {
-        // A member can fail before its description arrives.
+        // A member can fail before its metadata arrives.
         let meta = member.meta.clone().unwrap_or_else(|| Meta {
             actor: member.identity.actor,
             seq: 0,

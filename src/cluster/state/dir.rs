@@ -1,8 +1,8 @@
-//! The state directory: one small JSON file, and a lock, so that two processes never write it.
+//! The state directory: a small JSON file, and a lock that keeps two processes from writing it.
 //!
-//! The file is replaced whole: written beside, synced, renamed, the directory synced; whenever the
-//! power fails, either the old or the new one is there. A file that cannot be read is set aside for
-//! people to look at, and the node starts without it.
+//! The file is replaced atomically (write a temporary file, fsync, rename, fsync the directory), so
+//! a power failure leaves either the old or the new version. An unreadable file is moved aside for
+//! inspection, and the node starts without it.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Read as _};
@@ -21,12 +21,12 @@ use crate::cluster::overrides::{BackendRow, BanRow, DrainRow, MEMORY, OverrideRo
 const FILE: &str = "state.json";
 const BESIDE: &str = "state.json.new";
 const LOCK: &str = "lock";
-/// Version of the format that is written; a later one is not read.
+/// The file format version. Files with any other version are rejected.
 const VERSION: u32 = 1;
-/// Far more than everything that is bounded elsewhere comes to.
+/// Maximum file size, far above what the bounded contents can reach.
 const LARGEST: u64 = 64 << 20;
 
-/// Why a node must not use the directory.
+/// The directory is locked by another running node.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "`cluster.state_dir` {0} is used by another running node: give each node a directory of its own"
@@ -43,24 +43,24 @@ pub struct StateDir {
 /// Content of the file.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SavedState {
-    /// The node, for as long as it keeps the file.
+    /// The node ID, which lasts as long as the file does.
     pub node: NodeId,
     /// Generation and peers.
     pub state: State,
-    /// Overrides, those included that were lifted lately.
+    /// Overrides, including recently removed ones.
     pub overrides: Vec<OverrideRow>,
 }
 
-/// Format of the file, which people can read as well.
+/// The human-readable file format.
 #[derive(Debug, Serialize, Deserialize)]
 struct StateFile {
     version: u32,
     /// Hex, as `members` shows it.
     node_id: String,
-    /// When this was written, for people.
+    /// When the file was written, in RFC 3339 format. Informational only.
     #[serde(default)]
     saved_at: String,
-    /// The same, milliseconds since 1970.
+    /// When the file was written, in Unix milliseconds.
     saved_ms: u64,
     generation: u64,
     peers: Vec<SavedPeer>,
@@ -75,7 +75,7 @@ struct StateFile {
 struct SavedOverrides {
     bans: Vec<BanRow>,
     drains: Vec<DrainRow>,
-    /// Those of `drains` that ended live connections.
+    /// The subset of `drains` that closed existing connections.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     cut_drains: Vec<DrainRow>,
     backends: Vec<BackendRow>,
@@ -94,12 +94,11 @@ struct Versioned {
 }
 
 impl StateDir {
-    /// Opens the directory at `path`, which is made when it is not there. When it cannot be made or
-    /// locked for another reason than its being in use, that is logged, and it is used as far as
-    /// possible: a broken disk must not keep a node from starting.
+    /// Opens the directory at `path`, creating it if necessary. Failures other than a held lock are
+    /// only logged, because a broken disk must not keep a node from starting.
     ///
     /// # Errors
-    /// Another process holds it.
+    /// Another process holds the lock.
     pub fn open(path: &Path) -> Result<StateDir, DirError> {
         if let Err(error) = DirBuilder::new().recursive(true).mode(0o700).create(path) {
             tracing::error!(path = %path.display(), %error, "cannot create `cluster.state_dir`");
@@ -120,7 +119,7 @@ impl StateDir {
         Ok(StateDir { path: path.to_owned(), _lock: lock })
     }
 
-    /// Where it is.
+    /// Returns the directory's path.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -162,10 +161,10 @@ impl StateDir {
     /// Replaces the file.
     ///
     /// # Errors
-    /// The disk's own; the old file is whole then.
+    /// Returns any I/O error. A failed write never leaves a truncated state file.
     pub fn write(&self, saved: &SavedState) -> io::Result<()> {
         let bytes = encode(saved)?;
-        // It may have gone with a disk that is back.
+        // The directory may have disappeared, for example after a disk failure.
         DirBuilder::new().recursive(true).mode(0o700).create(&self.path)?;
         let beside = self.path.join(BESIDE);
         whole_file::replace_by(&beside, &self.path.join(FILE), &bytes, Access::PRIVATE)?;
@@ -173,7 +172,7 @@ impl StateDir {
     }
 }
 
-/// Readable and writable for its owner alone.
+/// Returns options that create a file with owner-only access.
 fn options() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false).mode(0o600);
@@ -211,7 +210,7 @@ impl SavedState {
     /// Decodes a file.
     ///
     /// # Errors
-    /// What is wrong with it, in words.
+    /// Returns a message that describes why the file is invalid.
     pub fn of(text: &[u8]) -> Result<SavedState, String> {
         let Versioned { version } =
             serde_json::from_slice(text).map_err(|error| error.to_string())?;
@@ -249,8 +248,8 @@ impl SavedOverrides {
         content
     }
 
-    /// The overrides that still count `gone` milliseconds after they were written. A clock set back
-    /// meanwhile only makes that time too short.
+    /// Returns the overrides with their remaining times reduced by the `gone` milliseconds since
+    /// they were saved. A clock that was set back only makes `gone` too small.
     fn after(self, gone: u64) -> Vec<OverrideRow> {
         let all = self.bans.len() + self.drains.len() + self.backends.len();
         if gone > MEMORY.as_millis() as u64 {

@@ -1,13 +1,12 @@
-//! State that a node keeps over restarts, in `cluster.state_dir`: its node id, the highest
-//! generation it used, the peers it knew and those that were gone, the cluster's overrides.
+//! State that persists across restarts in `cluster.state_dir`: the node ID, the highest generation
+//! used, known peers, members that are gone, and the cluster's overrides.
 //!
 //! ```text
 //!   machine ── Output::Persist ──▶ agent ── newest state ──▶ StateWriter ── temp file, fsync, rename ──▶ disk
 //! ```
 //!
-//! Other work waits for the disk twice: when the cluster starts, and for a moment when it ends. All
-//! writes between are on a thread of their own. A disk that fails stops nothing: it is logged,
-//! counted and tried again.
+//! The node waits for the disk only at startup and briefly at shutdown. All other writes run on a
+//! dedicated thread. A failed write is logged, counted and retried, and does not stop the node.
 
 mod dir;
 mod writer;
@@ -22,33 +21,33 @@ use crate::cluster::wire::records::Gone;
 pub use dir::{DirError, SavedState, StateDir};
 pub use writer::{StateWriter, WriterStatus};
 
-/// Peers remembered; of more, the longest unseen are forgotten.
+/// Maximum number of remembered peers. Beyond it, the least recently seen are dropped.
 pub const MOST_PEERS: usize = 256;
-/// A peer that was not seen for so many milliseconds is no longer contacted.
+/// A peer that has not been seen for this many milliseconds is no longer contacted.
 pub const FORGOTTEN_MS: u64 = 30 * 24 * 3600 * 1000;
 
 /// The machine's part of the state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State {
-    /// Highest generation used; 0: none.
+    /// Highest generation used, or 0 if none.
     pub generation: u64,
-    /// When each peer was last seen, milliseconds since 1970.
+    /// When each peer was last seen, in Unix milliseconds.
     pub peers: BTreeMap<SocketAddr, u64>,
     /// Members that were gone.
     pub gone: SavedGone,
 }
 
-/// Members that had failed or left at some time.
+/// A snapshot of the members that had failed or left.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedGone {
-    /// That time, milliseconds since 1970.
+    /// Time of the snapshot, in Unix milliseconds.
     pub at_ms: u64,
     /// The members.
     pub rows: Vec<Gone>,
 }
 
 impl State {
-    /// Forgets peers that were not seen for long, and of too many the longest unseen.
+    /// Drops expired peers, then the least recently seen peers beyond `MOST_PEERS`.
     pub fn prune(&mut self, unix_ms: u64) {
         self.peers.retain(|_, seen| unix_ms.saturating_sub(*seen) < FORGOTTEN_MS);
         while self.peers.len() > MOST_PEERS {

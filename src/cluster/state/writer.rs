@@ -1,5 +1,5 @@
-//! The thread that writes the state. It takes the newest one and writes at most once a second;
-//! states in between are skipped. A write that fails is tried again, less and less often, for ever.
+//! The thread that writes the state. It writes the newest state at most once per second, skipping
+//! intermediate ones. Failed writes are retried indefinitely with exponential backoff.
 
 use std::io;
 use std::sync::Arc;
@@ -17,14 +17,14 @@ use crate::cluster::overrides::Overrides;
 /// Log target of this file, kept from 0.1.0.
 const LOG: &str = "tidegate::cluster::state::keeper";
 
-/// Least time between two writes: a flood of changes must not become a flood of syncs.
+/// Minimum interval between writes, so that a burst of changes does not cause a burst of fsyncs.
 const BETWEEN: Duration = Duration::from_secs(1);
-/// Longest time between two: the file's age tells the next start how long the node was away.
+/// Maximum interval between writes. The next start infers the downtime from the file's age.
 const RARELY: Duration = Duration::from_secs(3600);
-/// Pauses after a failed write.
+/// Initial and maximum delays before retrying a failed write.
 const FIRST_RETRY: Duration = Duration::from_secs(1);
 const LAST_RETRY: Duration = Duration::from_secs(60);
-/// Time for the last write when the node ends; a disk that hangs must not hold it up.
+/// Timeout for the final write, so that a hung disk cannot block shutdown.
 const LAST_WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Counts of writes, and the last error.
@@ -36,23 +36,23 @@ pub struct WriterStatus {
 }
 
 impl WriterStatus {
-    /// Writes that went well.
+    /// Number of successful writes.
     pub fn written(&self) -> u64 {
         self.written.load(Relaxed)
     }
 
-    /// Writes that failed.
+    /// Number of failed writes.
     pub fn errors(&self) -> u64 {
         self.errors.load(Relaxed)
     }
 
-    /// Why the last write failed; `None` when it did not.
+    /// Returns the error of the last write, or `None` if it succeeded.
     pub fn fault(&self) -> Option<String> {
         self.fault.lock().clone()
     }
 }
 
-/// The state that is to be written next, and how far the writer's end is.
+/// The next state to write, and the progress of the writer's shutdown.
 #[derive(Debug, Default)]
 struct Pending {
     newest: Option<State>,
@@ -75,10 +75,10 @@ pub struct StateWriter {
 }
 
 impl StateWriter {
-    /// Begins to keep the state of `node`, with its `overrides`, in `dir`.
+    /// Starts a thread that saves the state of `node`, with its `overrides`, in `dir`.
     ///
     /// # Errors
-    /// The system gives no thread.
+    /// The thread cannot be started.
     pub fn start(
         dir: StateDir,
         node: NodeId,
@@ -92,7 +92,7 @@ impl StateWriter {
                     let overrides = overrides.rows(time::now());
                     dir.write(&SavedState { node, state: state.clone(), overrides })
                 });
-                // The directory's lock goes first: a writer that starts next must find it free.
+                // Release the directory lock first, so that the next writer can acquire it.
                 drop(dir);
                 shared.pending.lock().ended = true;
                 shared.changed.notify_all();
@@ -101,7 +101,7 @@ impl StateWriter {
         Ok(StateWriter { shared, thread: Some(thread) })
     }
 
-    /// Has `state` written. Never waits for the disk.
+    /// Queues `state` for writing. Never waits for the disk.
     pub fn save(&self, state: State) {
         self.shared.pending.lock().newest = Some(state);
         self.shared.changed.notify_all();
@@ -224,7 +224,7 @@ mod tests {
         let writer =
             StateWriter::start(StateDir::open(&path).unwrap(), NodeId(7), Overrides::empty())
                 .unwrap();
-        // A file where the directory was.
+        // Replace the directory with a file, so that writes fail.
         fs::remove_dir_all(&path).unwrap();
         fs::write(&path, "in the way").unwrap();
         writer.save(state(5));

@@ -25,7 +25,7 @@ fn state(driver: &Driver, node: u64) -> State {
     found.expect("it is known").state()
 }
 
-/// A driver that knows 2, whose acks are missing: the clock goes as far as the first suspicion.
+/// Returns a driver that gets no acks from node 2, and the time at which it first suspects it.
 fn suspecting(start: Instant) -> (Driver, Instant) {
     let mut driver = driver(1);
     driver.merge_members(start, UNIX_MS, vec![member(2, 0, State::Alive)]);
@@ -66,8 +66,8 @@ fn a_suspect_is_warned_twice_before_its_time_is_up() {
     assert_eq!(warned(&mut driver, time), 0, "one that has refuted is left in peace");
 }
 
-/// foca compares only incarnations when the timer fires: one that was suspected, refuted, and then
-/// spoke under the same incarnation is told that it is dead.
+/// foca compares only incarnations when the timer fires, so it would tell a member that refuted a
+/// suspicion and kept the same incarnation that it is dead.
 #[test]
 fn a_suspicion_that_was_refuted_does_no_harm() {
     let (mut driver, suspected) = suspecting(now());
@@ -109,7 +109,7 @@ fn in_doubt_of_itself_a_node_waits_and_warns_its_suspect() {
     assert_eq!(state(&driver, 2), State::Down);
 }
 
-/// The node that suspected it may be gone; foca would keep the suspicion for ever.
+/// The suspecting node may be gone, and foca would then keep the suspicion forever.
 #[test]
 fn a_suspect_that_came_with_a_peers_members_is_warned_when_its_time_is_over() {
     let start = now();
@@ -125,7 +125,7 @@ fn a_suspect_that_came_with_a_peers_members_is_warned_when_its_time_is_over() {
     assert!(warned(Profile::Lan.suspect() + CHECK_EVERY).contains(&suspect));
 }
 
-/// foca forgets its timers with its identity, and sets none before it gets an update.
+/// foca discards its timers when its identity changes, and sets none until it gets an update.
 #[test]
 fn under_a_new_generation_a_node_goes_on_to_probe() {
     let (mut driver, suspected) = suspecting(now());

@@ -1,5 +1,5 @@
-//! Members that are gone, as nodes tell each other and keep them: a node that restarts shows the same
-//! ones as before.
+//! Exports and merges failed and departed members, so that a node lists the same ones after a
+//! restart.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,8 @@ use crate::cluster::membership::round_trips::RoundTrips;
 use crate::cluster::wire::records::Gone;
 
 impl Roster {
-    /// Members that failed or left. Without `recalled` only those that this node or a peer has seen go.
+    /// Returns the members that failed or left. Unconfirmed rows restored from disk are included
+    /// only with `recalled`.
     pub fn gone(&self, now: Instant, recalled: bool) -> Vec<Gone> {
         let gone = self.rows.values().filter(|row| !row.state.active());
         let told = gone.filter(|row| recalled || !row.recalled).filter_map(|row| {
@@ -32,8 +33,8 @@ impl Roster {
         self.rows.len() < before
     }
 
-    /// Receives a member that is gone, from a peer, or `recalled` from the disk. Returns whether other
-    /// members are to be shown than before.
+    /// Merges a member that is gone, either from a peer or `recalled` from disk. Returns whether
+    /// the member list changed.
     pub fn receive_gone(&mut self, now: Instant, gone: Gone, recalled: bool) -> bool {
         let since = now.checked_sub(Duration::from_millis(gone.ago_ms)).unwrap_or(now);
         let state = if gone.left { MemberState::Left } else { MemberState::Failed };
@@ -73,9 +74,9 @@ impl Roster {
         true
     }
 
-    /// A peer has told of all members that it knows to be gone. When it `knows_better`, because it was
-    /// there while this node was away, others that only the disk recalls have come back and left since.
-    /// Returns whether other members are to be shown than before.
+    /// Resolves the unconfirmed rows restored from disk, after a peer has sent all members that it
+    /// knows are gone. If the peer `knows_better` because it was running while this node was down,
+    /// those rows are outdated and are removed. Returns whether the member list changed.
     pub fn confirm_gone(&mut self, knows_better: bool) -> bool {
         let recalled = self.rows.values().filter(|row| row.recalled && !row.state.active());
         let recalled: Vec<Actor> = recalled.map(|row| row.identity.actor).collect();

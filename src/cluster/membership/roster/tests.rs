@@ -2,7 +2,7 @@ use super::*;
 use crate::base::BootId;
 use crate::base::time::now;
 
-/// Longer than it takes to find a death.
+/// Longer than failure detection takes.
 const MOVING: Duration = Duration::from_secs(8);
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -11,7 +11,7 @@ fn identity(node: u64) -> Identity {
     Identity { actor, address: ([10, 0, 0, node as u8], 9090).into(), generation: node }
 }
 
-/// A roster of the node `own`, whose peers have one name.
+/// The roster of the node `own`, whose peers all have the same name.
 struct Lab {
     began: Instant,
     roster: Roster,
@@ -23,7 +23,7 @@ impl Lab {
         Lab { began: now(), roster: Roster::default(), name }
     }
 
-    /// Peers are as foca has them after so long; what is shown of them.
+    /// Applies foca's view `peers` at the time `after`, and returns the listed peers.
     fn see(&mut self, after: Duration, peers: &[(u64, State)]) -> Vec<(u64, MemberState)> {
         let now = self.began + after;
         let members: Vec<_> =

@@ -100,7 +100,7 @@ fn ban(left_ms: Option<u64>) -> OverrideRow {
     OverrideRow::Ban(BanRow { client: "203.0.113.7/32".to_owned(), cut: Some(false), stamp })
 }
 
-/// The file as it would be had it been written `ago_ms` earlier.
+/// Makes the file appear to have been written `ago_ms` earlier.
 fn aged(path: &Path, ago_ms: u64) {
     let text = fs::read_to_string(path.join(FILE)).unwrap();
     let mut value: serde_json::Value = serde_json::from_str(&text).unwrap();
