@@ -1,8 +1,9 @@
 //! Tombstones of the members that an operator forgot. They keep a peer or a state file that still
 //! lists such a member from bringing it back.
 //!
-//! A tombstone is sent and saved as a [`Gone`] record with `forgotten` set. Its other fields describe
-//! a member that left too long ago to be listed, so a node that ignores the flag drops the member too.
+//! A tombstone is sent and saved as a [`Gone`] record with `forgotten` set. Its other fields
+//! describe a member that left too long ago to be listed, so a node that ignores the flag drops the
+//! member too.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
