@@ -5,51 +5,51 @@ use std::time::{Duration, Instant};
 
 use crate::base::Actor;
 
-/// Datagrams a second that one member may send us.
+/// Maximum datagrams per second accepted from one member.
 const PER_PEER: u32 = 10_000;
-/// Datagrams a second that a node may send.
+/// Maximum datagrams per second that a node sends.
 const MOST_DATAGRAMS: f64 = 10_000.0;
-/// Datagrams a second of all that are not members together.
+/// Maximum datagrams per second accepted from all non-members combined.
 const NON_MEMBERS: u32 = 500;
-/// Datagrams a second that may cost the derivation of a key (3 µs), because their sender is not
-/// known: most forgeries end there. Far more than joining nodes need, so that a flood that stays
-/// below keeps no node out, and about a percent of a core.
+/// Maximum key derivations (3 µs each) per second for datagrams from unknown senders, which include
+/// most forgeries. The limit costs about 1% of a core. It is far more than joining nodes need, so a
+/// smaller flood does not block them.
 const TRIALS: f64 = 4000.0;
 
-/// What gives way when the send budget is used up.
+/// Determines which traffic is throttled when the send budget is exhausted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Priority {
-    /// Never held back: without it the cluster falls apart.
+    /// Never throttled, because the cluster would split without it.
     Membership,
-    /// Held back when nothing is left.
+    /// Throttled when the budget is exhausted.
     Views,
     /// Part of a round that [`SendBudget::bytes_for_counters`] or [`SendBudget::admits_loads`]
     /// allowed: sent to all peers or to none.
     Counters,
 }
 
-/// The bytes that this node may send: a bucket of a tenth of a second's worth.
+/// A token bucket for outgoing bytes, with a capacity of 100 ms of traffic.
 #[derive(Debug)]
 pub struct SendBudget {
     per_second: f64,
     size: f64,
     left: f64,
     filled: Instant,
-    /// How often something was held back.
+    /// Number of times that a send was throttled.
     pub throttled: u64,
 }
 
 impl SendBudget {
-    /// `per_second` bytes, full.
+    /// Creates a full bucket that refills at `per_second` bytes per second.
     pub fn new(per_second: u64, now: Instant) -> Self {
         let per_second = per_second as f64;
-        // At least a few datagrams, or nothing would ever fit a small cap.
+        // Allow at least a few datagrams, or nothing could be sent at a low rate.
         let size = (per_second / 10.0).max(8.0 * 1200.0);
         SendBudget { per_second, size, left: size, filled: now, throttled: 0 }
     }
 
-    /// How many bytes of counters may be sent now; 0 is counted as throttled. It takes nothing: a
-    /// round that was begun is sent whole.
+    /// Returns how many bytes of counters may be sent now. A result of 0 counts as throttled. This
+    /// does not consume budget, and a round that has started is sent in full.
     pub fn bytes_for_counters(&mut self, now: Instant) -> usize {
         self.fill(now);
         if self.left < self.size / 4.0 {
@@ -59,8 +59,8 @@ impl SendBudget {
         self.left as usize
     }
 
-    /// Whether loads may be sent now; else that is counted as throttled. They give way before
-    /// everything else, for the next round has their newest values.
+    /// Whether connection counts may be sent now. A result of `false` counts as throttled. These
+    /// counts are throttled first, because the next round carries their latest values.
     pub fn admits_loads(&mut self, now: Instant) -> bool {
         self.fill(now);
         let may = self.left >= self.size / 2.0;
@@ -76,18 +76,19 @@ impl SendBudget {
         self.left = (self.left + gone * self.per_second).min(self.size);
     }
 
-    /// Whether `bytes` may be sent; they are taken when so. Counters are held back first: rows are
-    /// cumulative and wait without loss.
+    /// Consumes `bytes` and returns `true` if they may be sent. Counters are throttled earlier,
+    /// before their round starts. Their rows are cumulative, so a delay loses nothing.
     pub fn take(&mut self, now: Instant, bytes: usize, priority: Priority) -> bool {
         self.fill(now);
-        // A datagram costs its receiver something however short it is.
+        // Charge a minimum size, because even a short datagram costs the receiver CPU time.
         let bytes = (bytes as f64).max(self.per_second / MOST_DATAGRAMS);
         match priority {
             Priority::Views if self.left < bytes => {
                 self.throttled += 1;
                 return false;
             }
-            // Membership may overdraw, but not so far that the rest never recovers.
+            // Membership may overdraw the budget. The debt is bounded so that other traffic
+            // recovers.
             Priority::Membership => {
                 self.left = (self.left - bytes).max(self.left.min(-self.size));
             }
@@ -108,14 +109,14 @@ pub struct ReceiveBudget {
 }
 
 impl ReceiveBudget {
-    /// With nothing received yet.
+    /// Creates an unused budget.
     pub fn new(now: Instant) -> Self {
         let (peers, trials) = (HashMap::new(), TRIALS / 10.0);
         ReceiveBudget { began: now, peers, non_members: 0, trials, filled: now }
     }
 
-    /// Whether a datagram may be opened that costs the derivation of a key. The budget refills
-    /// evenly: a flood cannot use up all of a second at its begin.
+    /// Whether a datagram that requires a key derivation may be decrypted. The budget refills
+    /// continuously, so a flood cannot consume a full second's budget in one burst.
     pub fn admit_trial(&mut self, now: Instant) -> bool {
         let gone = now.saturating_duration_since(self.filled).as_secs_f64();
         self.filled = self.filled.max(now);
@@ -127,8 +128,7 @@ impl ReceiveBudget {
         may
     }
 
-    /// Whether one more datagram of `sender` is accepted. Senders that are no members share a small
-    /// budget.
+    /// Whether another datagram from `sender` is accepted. Non-members share one small budget.
     pub fn admit(&mut self, now: Instant, sender: Actor, member: bool) -> bool {
         if now.saturating_duration_since(self.began) >= Duration::from_secs(1) {
             self.began = now;

@@ -1,5 +1,5 @@
-//! The keys of a cluster: a list of which the first seals and all open, and a salt that stays when
-//! keys come and go.
+//! The cluster's keyring: a list of keys, and a salt that persists across key rotations. The first
+//! (primary) key encrypts, and every key decrypts.
 //!
 //! ```text
 //!   salt 00112233445566778899aabbccddeeff
@@ -7,9 +7,9 @@
 //!   key 1 <64 hexadecimal digits>          ← still opens
 //! ```
 //!
-//! Rotation is three steps, each on every node before the next: install a new key behind the old
-//! one, use it (move it to the front), remove the old one. No datagram is lost on the way, for at
-//! every moment all nodes open what any node seals.
+//! Rotation has three steps: install a new key after the old key, make it primary by moving it to
+//! the front, and remove the old key. Each step must complete on every node before the next starts.
+//! No datagram is lost, because every node can always decrypt what any node encrypts.
 
 pub mod file;
 
@@ -21,10 +21,10 @@ use aws_lc_rs::hkdf::{HKDF_SHA256, Prk, Salt};
 use crate::base::hex;
 use crate::base::id::stable_hash;
 
-/// Names a key on the wire; 0 there means plaintext.
+/// Identifies a key on the wire, where 0 means plaintext.
 pub type KeyId = NonZeroU8;
 
-/// Most keys of a ring: two are needed, and while keys are moved three.
+/// Maximum keys in a keyring. Rotation normally needs only two or three.
 pub const MOST_KEYS: usize = 16;
 
 const SECRET: usize = 32;
@@ -33,13 +33,13 @@ const SALT: usize = 16;
 /// One key of the cluster.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Key {
-    /// Its name.
+    /// The key's ID.
     pub id: KeyId,
     secret: [u8; SECRET],
 }
 
 impl Key {
-    /// A key of 32 random bytes.
+    /// Creates a key from 32 random bytes.
     pub fn new(id: KeyId, secret: [u8; SECRET]) -> Self {
         Key { id, secret }
     }
@@ -49,11 +49,11 @@ impl Key {
         Salt::new(HKDF_SHA256, b"tidegate").extract(&self.secret)
     }
 
-    /// Eight hexadecimal digits by which people see that two files hold the same key. They tell
-    /// nothing of it.
+    /// Returns 8 hex digits that let operators check whether two files contain the same key. They
+    /// do not reveal the key.
     pub fn fingerprint(&self) -> String {
         let mut four = [0; 4];
-        // Four bytes are far within what HKDF can give.
+        // This cannot fail, because 4 bytes is far below HKDF's output limit.
         let filled =
             self.root().expand(&[b"fingerprint"], Four).and_then(|okm| okm.fill(&mut four));
         debug_assert!(filled.is_ok());
@@ -90,39 +90,39 @@ impl fmt::Debug for Keyring {
     }
 }
 
-/// Why a ring is not valid, or cannot be changed so.
+/// An error in parsing or changing a keyring.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RingError {
-    /// A line of the file.
+    /// A line of the file is invalid.
     #[error("line {line}: {what}; {LINES}")]
     Line {
-        /// Counted from 1.
+        /// The line number, starting at 1.
         line: usize,
-        /// What is wrong.
+        /// Description of the error.
         what: &'static str,
     },
-    /// Nothing to seal with.
+    /// The file has no key.
     #[error("the file has no key; create a key file with `tidegate keys generate`")]
     NoKey,
     /// The file has no salt.
     #[error("the file has no salt; create a key file with `tidegate keys generate`")]
     NoSalt,
-    /// Two keys of one name.
+    /// Two keys have the same ID.
     #[error("key {0} appears twice; remove one of them")]
     Twice(KeyId),
-    /// As many keys as there may be.
+    /// The maximum number of keys would be exceeded.
     #[error("a key file can hold at most {MOST_KEYS} keys; remove unused keys")]
     Full,
-    /// No key of that name.
+    /// No key has this ID.
     #[error("there is no key {0}; run `tidegate keys list` to see the installed keys")]
     Unknown(KeyId),
-    /// The key that seals cannot go.
+    /// The primary key cannot be removed.
     #[error(
         "key {0} is the primary encryption key; first run `tidegate keys use` with \
          another key on every node"
     )]
     Seals(KeyId),
-    /// Another cluster's ring.
+    /// The keyring belongs to another cluster.
     #[error("the salt differs, so these keys belong to another cluster")]
     OtherSalt,
 }
@@ -131,57 +131,57 @@ const LINES: &str = "expected `salt` followed by 32 hex digits, `key` followed b
      255 and 64 hex digits, or a `#` comment";
 
 impl Keyring {
-    /// A ring of one key.
+    /// Creates a keyring with one key.
     pub fn new(salt: [u8; SALT], first: Key) -> Self {
         Keyring { salt, first, others: Vec::new() }
     }
 
-    /// The key that seals.
+    /// Returns the primary key.
     pub fn first(&self) -> &Key {
         &self.first
     }
 
-    /// All keys, the one that seals first.
+    /// Returns all keys, primary key first.
     pub fn keys(&self) -> impl Iterator<Item = &Key> {
         std::iter::once(&self.first).chain(&self.others)
     }
 
-    /// The roots of all keys by their names, the one that seals first.
+    /// Returns the ID and HKDF root of every key, primary key first.
     pub fn roots(&self) -> impl Iterator<Item = (KeyId, Prk)> {
         self.keys().map(|key| (key.id, key.root()))
     }
 
-    /// The key called `id`.
+    /// Returns the key with the given ID.
     pub fn key(&self, id: KeyId) -> Option<&Key> {
         self.keys().find(|key| key.id == id)
     }
 
-    /// The names of all keys, the one that seals first.
+    /// Returns all key IDs, primary key first.
     pub fn ids(&self) -> Vec<u8> {
         self.keys().map(|key| key.id.get()).collect()
     }
 
-    /// Salt of the hashes of clients' keys, the same on every node and over every rotation.
+    /// Returns the salt for hashing client keys. It is the same on every node and across rotations.
     pub fn salt(&self) -> u64 {
         stable_hash(0, &self.salt)
     }
 
-    /// Whether keys of `other` may replace ours: it is a ring of the same cluster.
+    /// Whether `other` belongs to the same cluster, so that its keys may replace these keys.
     pub fn same_cluster(&self, other: &Keyring) -> bool {
         self.salt == other.salt
     }
 
-    /// A name that no key has.
+    /// Returns an unused key ID.
     pub fn free_id(&self) -> Option<KeyId> {
         let highest = self.keys().map(|key| key.id).max().unwrap_or(KeyId::MIN);
         let free = |id: &KeyId| self.key(*id).is_none();
         highest.checked_add(1).or_else(|| (1..=u8::MAX).filter_map(KeyId::new).find(free))
     }
 
-    /// Step one: the key opens from now on, and does not seal.
+    /// Rotation step 1: adds a key that is used only for decryption.
     ///
     /// # Errors
-    /// Its name is taken, or there are too many.
+    /// The ID is already in use, or the keyring is full.
     pub fn install(&mut self, key: Key) -> Result<(), RingError> {
         if self.key(key.id).is_some() {
             return Err(RingError::Twice(key.id));
@@ -193,7 +193,7 @@ impl Keyring {
         Ok(())
     }
 
-    /// Step two: the key seals from now on, and the one that did still opens.
+    /// Rotation step 2: makes a key primary. The previous primary key still decrypts.
     ///
     /// # Errors
     /// There is no such key.
@@ -208,10 +208,10 @@ impl Keyring {
         Ok(())
     }
 
-    /// Step three: the key is gone.
+    /// Rotation step 3: removes a key.
     ///
     /// # Errors
-    /// There is no such key, or it is the one that seals.
+    /// There is no such key, or it is the primary key.
     pub fn remove(&mut self, id: KeyId) -> Result<(), RingError> {
         if self.first.id == id {
             return Err(RingError::Seals(id));
@@ -221,10 +221,10 @@ impl Keyring {
         Ok(())
     }
 
-    /// Takes over the keys of `other` that this ring lacks, behind its own; their names.
+    /// Appends the keys of `other` that this keyring lacks, and returns their IDs.
     ///
     /// # Errors
-    /// Another cluster's ring, one name for two keys, or too many.
+    /// `other` belongs to another cluster, two different keys share an ID, or the keyring is full.
     pub fn install_all(&mut self, other: &Keyring) -> Result<Vec<KeyId>, RingError> {
         if !self.same_cluster(other) {
             return Err(RingError::OtherSalt);
@@ -239,10 +239,10 @@ impl Keyring {
         Ok(new_keys.into_iter().map(|key| key.id).collect())
     }
 
-    /// Reads a ring as [`Keyring::text`] writes it.
+    /// Parses the format that [`Keyring::text`] writes.
     ///
     /// # Errors
-    /// The first thing that is wrong.
+    /// Returns the first error in the text.
     pub fn parse(text: &str) -> Result<Keyring, RingError> {
         let mut salt = None;
         let mut ring: Vec<Key> = Vec::new();
@@ -277,7 +277,7 @@ impl Keyring {
         Ok(Keyring { salt: salt.ok_or(RingError::NoSalt)?, first, others: ring })
     }
 
-    /// As the file holds it, keys and all.
+    /// Returns the content of the key file, including the secret keys.
     pub fn text(&self) -> String {
         let mut text =
             "# Keys of a tidegate cluster: secret, and the same on every node. The first \

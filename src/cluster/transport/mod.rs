@@ -1,5 +1,5 @@
-//! Transport of records between nodes: keys, sessions with the boots of peers, protection against
-//! replay, budgets, and the streams of push/pull.
+//! Transport of records between nodes: keys, peer sessions, replay protection, budgets and
+//! push/pull streams.
 
 pub mod budget;
 pub mod keyring;

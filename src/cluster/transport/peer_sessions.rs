@@ -1,4 +1,4 @@
-//! Sessions with boots of peers: sealing for them, and opening what they sealed.
+//! Sessions with peer boots: encrypts outgoing datagrams and decrypts incoming datagrams.
 //!
 //! ```text
 //!            challenged                   answers with the nonce
@@ -6,10 +6,10 @@
 //!   nothing counts        nothing counts                         each number counts once
 //! ```
 //!
-//! A boot is accepted only when it seals back a nonce that was made for it a moment ago. So
-//! datagrams that were recorded earlier are worthless, whichever node restarted meanwhile, and no
-//! clock is needed. Keys that were derived for a sender are kept only after one of its datagrams
-//! was authentic.
+//! A boot is accepted only after it returns a recent challenge nonce in an encrypted datagram.
+//! Recorded datagrams therefore cannot be replayed, even after either node restarts, and no
+//! synchronized clock is needed. A key derived for a sender is cached only after it has
+//! authenticated a datagram.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -25,15 +25,15 @@ use crate::base::{Actor, NodeId};
 use crate::cluster::MOST_MEMBERS;
 use crate::cluster::wire::{AssociatedData, Head, Kind, Reason, Seal};
 
-/// Known boots at most: of every member the one that runs and the one before.
+/// Maximum known boots: the current and the previous boot of every member.
 const MOST_KNOWN: usize = 2 * MOST_MEMBERS;
-/// Challenges that are open at most; only senders that hold a key of the cluster get any.
+/// Maximum pending challenges. Only senders that have a cluster key are challenged.
 const MOST_CHALLENGES: usize = MOST_MEMBERS;
-/// How long a challenge can be answered.
+/// How long a challenge remains valid.
 const ANSWERABLE: Duration = Duration::from_secs(10);
-/// A nonce is used again for this long, so that an answer on its way still counts.
+/// How long a nonce is reused, so that a response in flight remains valid.
 const SAME_NONCE: Duration = Duration::from_secs(5);
-/// A boot that sent nothing for this long is forgotten, and challenged when it sends again.
+/// Idle timeout of a session. After it, the boot is challenged again when it next sends.
 const FORGOTTEN: Duration = Duration::from_secs(3600);
 
 /// Status of a datagram's sender.
@@ -41,28 +41,28 @@ const FORGOTTEN: Duration = Duration::from_secs(3600);
 pub enum SenderStatus {
     /// A boot that passed its challenge earlier.
     Known,
-    /// A known boot that passes another challenge by this datagram.
+    /// A known boot that passes another challenge with this datagram.
     Confirmed,
-    /// A boot that passes its first challenge by this datagram.
+    /// A boot that passes its first challenge with this datagram.
     Accepted,
-    /// A boot that is not known: it holds a key, but perhaps this was recorded long ago.
+    /// An unknown boot. It has a cluster key, but the datagram may be a replay.
     Unknown,
-    /// The same, and it sent a wrong nonce.
+    /// An unknown boot that sent a wrong nonce.
     Failed,
 }
 
-/// An authentic datagram.
+/// An authenticated datagram.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OpenedDatagram {
-    /// What it carries.
+    /// The payload kind.
     pub kind: Kind,
-    /// The boot that sealed it.
+    /// The boot that encrypted the datagram.
     pub sender: Actor,
     /// Status of the sender.
     pub status: SenderStatus,
     /// Whether the sender did not know the recipient's node id.
     pub anyone: bool,
-    /// Foca's message or records, by kind.
+    /// A foca message or records, depending on `kind`.
     pub payload: Vec<u8>,
 }
 
@@ -71,18 +71,18 @@ pub struct OpenedDatagram {
 struct Session {
     seals: Vec<Seal>,
     replay: Replay,
-    /// Numbers up to this one were used before the challenge was passed; they count only with the
-    /// nonce, which shows that they were sealed after it was made.
+    /// Sequence numbers up to this value were used before the challenge was passed. They are
+    /// accepted only with the nonce, which proves that they were sent after the challenge.
     floor: u64,
     nonce: u64,
     address: SocketAddr,
     received: Instant,
-    /// Nonce of its own challenge, which every datagram to it answers until it sends one that is no
-    /// hello.
+    /// The nonce of the peer's challenge. Every datagram to the peer echoes it until the peer sends
+    /// a datagram other than a hello.
     owed: Option<u64>,
 }
 
-/// A challenge that was not answered yet.
+/// A challenge that awaits a response.
 #[derive(Debug)]
 struct OpenChallenge {
     nonce: u64,
@@ -90,7 +90,7 @@ struct OpenChallenge {
     sent: Instant,
 }
 
-/// Sessions with all known boots, open challenges, and the own seal.
+/// The sessions with all known boots, the pending challenges, and the local cipher.
 #[derive(Debug)]
 pub struct PeerSessions {
     own: Actor,
@@ -104,7 +104,7 @@ pub struct PeerSessions {
 }
 
 impl PeerSessions {
-    /// Those of the boot `own` in the cluster called `label`: none yet.
+    /// Creates an empty session table for boot `own` in the cluster named `label`.
     pub fn new(own: Actor, label: &str, ring: Arc<Keyring>) -> Self {
         let roots = roots(&ring);
         let seal = own_seal(&ring, label, own);
@@ -121,7 +121,7 @@ impl PeerSessions {
         }
     }
 
-    /// Seals and opens by another ring from now on. Known boots stay known.
+    /// Switches to another keyring. Existing sessions are kept.
     pub fn rekey(&mut self, ring: Arc<Keyring>) {
         self.roots = roots(&ring);
         self.seal = own_seal(&ring, &self.label, self.own);
@@ -131,17 +131,17 @@ impl PeerSessions {
         }
     }
 
-    /// Ids of the own keys, the one that seals first.
+    /// Returns the local key IDs, primary key first.
     pub fn key_ids(&self) -> Vec<u8> {
         self.ring.ids()
     }
 
-    /// The key that seals.
+    /// Returns the ID of the primary key.
     pub fn first_key(&self) -> KeyId {
         self.ring.first().id
     }
 
-    /// The root of the key called `id` on the wire.
+    /// Returns the HKDF root of the key with wire ID `id`.
     pub fn root(&self, id: u8) -> Option<&Prk> {
         let named = |(key, _): &&(KeyId, Prk)| key.get() == id;
         self.roots.iter().find(named).map(|(_, root)| root)
@@ -152,7 +152,7 @@ impl PeerSessions {
         self.sessions.len()
     }
 
-    /// Whether none is known.
+    /// Whether no boot is known.
     pub fn is_empty(&self) -> bool {
         self.sessions.is_empty()
     }
@@ -162,20 +162,20 @@ impl PeerSessions {
         self.sessions.contains_key(&actor)
     }
 
-    /// Whether opening a datagram needs a key that was not derived yet, which costs more.
+    /// Whether decrypting the datagram requires a key derivation, which is more expensive.
     pub fn needs_new_key(&self, head: &Head) -> bool {
         let session = self.sessions.get(&head.sender);
         !session.is_some_and(|session| session.seals.iter().any(|seal| seal.id().get() == head.key))
     }
 
-    /// A datagram for `to`, or for any node at the address it is sent to; it answers the last
-    /// challenge of `to`, if that is still due.
+    /// Encrypts a datagram for `to`, or for any node at the destination address if `to` is `None`.
+    /// The datagram echoes the recipient's challenge nonce if a response is still due.
     pub fn seal(&mut self, kind: Kind, to: Option<Actor>, payload: &[u8]) -> Option<Vec<u8>> {
         let owed = to.and_then(|to| self.sessions.get(&to)?.owed);
         self.seal_answering(kind, to, owed, payload)
     }
 
-    /// A datagram that sends the nonce `answer` back.
+    /// Encrypts a datagram that echoes the nonce `answer`.
     pub fn seal_answering(
         &mut self,
         kind: Kind,
@@ -188,10 +188,10 @@ impl PeerSessions {
         self.seal.datagram(AssociatedData { kind, to, counter: self.counter, answer }, payload)
     }
 
-    /// Opens a datagram that came from `from`. One that is refused changes nothing.
+    /// Decrypts a datagram received from `from`. A rejected datagram changes no state.
     ///
     /// # Errors
-    /// It was not sealed for this node under one of its keys, was received before, or is of an
+    /// The datagram was not encrypted for this node with a known key, is a replay, or has an
     /// unknown kind.
     pub fn open(
         &mut self,
@@ -239,7 +239,7 @@ impl PeerSessions {
                 session.replay.record(head.counter);
                 session.seals.extend(derived);
                 (session.received, session.address) = (now, from);
-                // It knows this boot, or it could send nothing but a hello.
+                // The peer has accepted this boot, or it would only send hellos.
                 if kind != Kind::Hello && !head.anyone() {
                     session.owed = None;
                 }
@@ -270,8 +270,8 @@ impl PeerSessions {
         Ok(OpenedDatagram { kind, sender, status, anyone: head.anyone(), payload })
     }
 
-    /// The nonce that challenges `actor`; a fresh one, or the one that it may be answering just
-    /// now.
+    /// Returns the nonce with which to challenge `actor`. A recent nonce is reused, because the
+    /// response to it may be in flight.
     pub fn challenge(&mut self, now: Instant, actor: Actor, rng: &mut impl Rng) -> u64 {
         if let Some(challenge) = self.challenges.get_mut(&actor)
             && now.saturating_duration_since(challenge.made) < SAME_NONCE
@@ -288,13 +288,13 @@ impl PeerSessions {
         nonce
     }
 
-    /// When `actor` was last challenged, if that is still open.
+    /// Returns when `actor` was last challenged, if the challenge is still pending.
     pub fn challenged(&self, actor: Actor) -> Option<Instant> {
         self.challenges.get(&actor).map(|challenge| challenge.sent)
     }
 
-    /// Notes the challenge of a known boot: every datagram to it has the answer, until it sends one
-    /// that is no hello.
+    /// Records a challenge from a known boot. Every datagram to that boot echoes the nonce until it
+    /// sends a datagram other than a hello.
     pub fn owe_answer(&mut self, actor: Actor, nonce: u64) {
         if let Some(session) = self.sessions.get_mut(&actor) {
             session.owed = Some(nonce);
@@ -312,12 +312,12 @@ impl PeerSessions {
         self.sessions.get(&actor).map(|session| session.address)
     }
 
-    /// Forgets a boot that is gone: should it send again, it is challenged.
+    /// Removes a boot's session. The boot is challenged if it sends again.
     pub fn forget(&mut self, actor: Actor) {
         self.sessions.remove(&actor);
     }
 
-    /// Forgets boots that sent nothing for long, and challenges that were not answered.
+    /// Removes idle sessions and expired challenges.
     pub fn expire(&mut self, now: Instant) {
         let since = |then: Instant| now.saturating_duration_since(then);
         self.sessions.retain(|_, session| since(session.received) < FORGOTTEN);

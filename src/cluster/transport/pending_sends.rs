@@ -1,5 +1,5 @@
-//! Payloads for boots that have not passed their challenge: they wait here, unsealed, while the
-//! boots are challenged. So the first probe of a peer is a moment late, and not lost.
+//! Unencrypted payloads queued for boots that have not yet passed their challenge. The queue
+//! ensures that the first probe of a peer is briefly delayed rather than lost.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -8,17 +8,17 @@ use std::time::{Duration, Instant};
 use crate::base::Actor;
 use crate::cluster::wire::Kind;
 
-/// Between two challenges of one boot.
+/// Interval between challenges to the same boot.
 const CHALLENGE_AGAIN: Duration = Duration::from_millis(200);
-/// A boot that has not answered after this will not; foca finds out as well.
+/// How long to wait for a boot to respond. foca detects the failure independently.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Payloads that wait for one boot; further ones push out the oldest.
+/// Maximum payloads queued for one boot. Further payloads evict the oldest.
 const MOST_EACH: usize = 8;
-/// Boots waited for; when there are more new ones at once, the cluster is in such upheaval that
-/// everything is sent again anyway.
+/// Maximum boots with queued payloads. More concurrent new boots mean so much churn that everything
+/// is retransmitted anyway.
 const MOST_BOOTS: usize = 512;
 
-/// Kind and content of a datagram to come.
+/// The kind and content of a queued datagram.
 pub type Payload = (Kind, Vec<u8>);
 
 /// Payloads for one boot.
@@ -34,19 +34,19 @@ struct Queue {
 #[derive(Debug, Default)]
 pub struct PendingSends(BTreeMap<Actor, Queue>);
 
-/// What became of a payload.
+/// The result of queuing a payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SendQueued {
-    /// The first for its boot, which has to be challenged now.
+    /// This is the first payload for the boot, so the caller must challenge it.
     First,
-    /// It waits with others.
+    /// The payload was added to an existing queue.
     Appended,
-    /// There is no room; it is lost, as any datagram may be.
+    /// There is no room, so the payload is dropped like a lost datagram.
     Dropped,
 }
 
 impl PendingSends {
-    /// Keeps a payload until `to`, at `address`, is known.
+    /// Queues a payload until `to`, at `address`, passes its challenge.
     pub fn push(
         &mut self,
         now: Instant,
@@ -71,12 +71,12 @@ impl PendingSends {
         SendQueued::First
     }
 
-    /// Takes the payloads for `to`, which is known now.
+    /// Takes the payloads for `to` after it has passed its challenge.
     pub fn release(&mut self, to: Actor) -> Option<(SocketAddr, Vec<Payload>)> {
         self.0.remove(&to).map(|queue| (queue.address, queue.payloads))
     }
 
-    /// Boots to challenge again; one that never answered is given up.
+    /// Returns the boots to challenge again, and drops the queues that have timed out.
     pub fn due(&mut self, now: Instant) -> Vec<(Actor, SocketAddr)> {
         let since = |then: Instant| now.saturating_duration_since(then);
         self.0.retain(|_, queue| since(queue.began) < PATIENCE);
@@ -90,12 +90,12 @@ impl PendingSends {
         due
     }
 
-    /// Payloads that wait.
+    /// Returns the number of queued payloads.
     pub fn len(&self) -> usize {
         self.0.values().map(|queue| queue.payloads.len()).sum()
     }
 
-    /// Whether none waits.
+    /// Whether no payload is queued.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

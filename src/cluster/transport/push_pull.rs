@@ -9,10 +9,10 @@
 //!     │── records that differ ─────────────────▶│   third
 //! ```
 //!
-//! Gossip reaches nearly all nodes soon; this reaches the rest, and a new node at once. Equal
-//! states cost two short turns. The stream carries records as datagrams do, and they merge alike:
-//! what a stream brought before it broke counts. Source: push/pull state exchange as in memberlist
-//! (Dadgar 2013; "anti-entropy", Demers et al. 1987).
+//! Gossip quickly reaches almost all nodes. Push/pull reaches the rest, and updates a new node
+//! immediately. If the states are equal, the exchange takes two short turns. Records are merged as
+//! they are from datagrams, so records received before a stream fails still apply. The design
+//! follows memberlist's push/pull (Dadgar 2013) and anti-entropy (Demers et al. 1987).
 
 use std::time::{Duration, Instant};
 
@@ -24,9 +24,9 @@ use crate::cluster::wire::stream::{
     Frame, HELLO, MOST_RECORDS, StreamHalf, StreamHello, stream_halves,
 };
 
-/// Most bytes that one stream carries in each direction.
+/// Maximum bytes that one stream carries in each direction.
 pub const MOST_STATE: usize = 4 << 20;
-/// A stream that is not done by then is ended.
+/// Time limit for an exchange, after which the stream is closed.
 pub const DEADLINE: Duration = Duration::from_secs(10);
 
 /// Id of a stream on this node.
@@ -42,15 +42,15 @@ pub enum StreamId {
 #[derive(Debug)]
 pub struct PushPullSession {
     own: StreamHello,
-    /// The peer: the one that was called, or that its hello names.
+    /// The node that was called or, for an incoming stream, the node named in the peer's hello.
     pub peer: Option<Actor>,
     /// Deadline of the exchange.
     pub ends: Instant,
-    /// This end's half and the peer's, once both hellos are there.
+    /// The local half and the peer's half, set once both hellos are known.
     halves: Option<(StreamHalf, StreamHalf)>,
-    /// Whether a frame of the peer opened, which authenticates it.
+    /// Whether a frame from the peer has been verified, which authenticates the peer.
     pub authentic: bool,
-    /// Turns that are over, both sides'.
+    /// Number of completed turns, counting both sides.
     pub turns: u8,
     buffer: Vec<u8>,
     received: usize,
@@ -58,7 +58,7 @@ pub struct PushPullSession {
 }
 
 impl PushPullSession {
-    /// A session whose own hello is `own`; `peer` is the node that it calls, if it does.
+    /// Creates a session with the local hello `own`. `peer` is set for an outgoing stream.
     pub fn new(own: StreamHello, peer: Option<Actor>, now: Instant) -> PushPullSession {
         PushPullSession {
             own,
@@ -73,20 +73,20 @@ impl PushPullSession {
         }
     }
 
-    /// The own hello.
+    /// Returns the local hello.
     pub fn hello(&self) -> StreamHello {
         self.own
     }
 
-    /// Whether both hellos are there.
+    /// Whether both hellos have been exchanged.
     pub fn established(&self) -> bool {
         self.halves.is_some()
     }
 
-    /// Takes in bytes of the peer.
+    /// Buffers bytes received from the peer.
     ///
     /// # Errors
-    /// There are more than a state may have.
+    /// The peer has exceeded the size limit.
     pub fn receive(&mut self, bytes: &[u8]) -> Result<(), Reason> {
         self.received += bytes.len();
         // A peer that is not authenticated needs no more than a hello and one frame.
@@ -98,10 +98,10 @@ impl PushPullSession {
         Ok(())
     }
 
-    /// The peer's hello, once it is there.
+    /// Returns the peer's hello once it is complete.
     ///
     /// # Errors
-    /// It is not valid, or of another node than was called.
+    /// The hello is invalid, or comes from a node other than the expected peer.
     pub fn read_hello(&mut self) -> Result<Option<StreamHello>, Reason> {
         let Some(hello) = StreamHello::read(&self.buffer)? else { return Ok(None) };
         if hello.actor == self.own.actor {
@@ -115,8 +115,8 @@ impl PushPullSession {
         Ok(Some(hello))
     }
 
-    /// Derives both halves from the hellos: `theirs` of the peer, `ours` of this end. `root` is
-    /// that of the key which both name; `called` says whether the peer opened the stream.
+    /// Derives both halves from the local hello `ours` and the peer's hello `theirs`. `root` is the
+    /// HKDF root of the key that both name. `called` is true if the peer opened the stream.
     pub fn establish(
         &mut self,
         root: Option<&Prk>,
@@ -135,10 +135,10 @@ impl PushPullSession {
         });
     }
 
-    /// The next frame of the peer, once it is whole.
+    /// Returns the peer's next frame once it is complete.
     ///
     /// # Errors
-    /// It is not the peer's next frame.
+    /// The frame is invalid or out of sequence.
     pub fn next_frame(&mut self) -> Result<Option<Frame>, Reason> {
         let Some((_, half)) = &mut self.halves else { return Ok(None) };
         let Some((frame, taken)) = half.take(&self.buffer)? else { return Ok(None) };
@@ -148,8 +148,8 @@ impl PushPullSession {
         Ok(Some(frame))
     }
 
-    /// The bytes of a whole turn, and its number of frames: `records`, each encoded by itself, in
-    /// as few frames as they fit in. What goes beyond [`MOST_STATE`] is left to gossip.
+    /// Packs the encoded `records` into one turn with as few frames as possible, and returns its
+    /// bytes and frame count. Records beyond [`MOST_STATE`] are left to gossip.
     pub fn turn(&mut self, records: &[Vec<u8>]) -> (Vec<u8>, usize) {
         let Some((half, _)) = &mut self.halves else { return (Vec::new(), 0) };
         let (mut out, mut frame, mut frames) = (Vec::new(), Vec::new(), 1);
@@ -182,7 +182,7 @@ mod tests {
         StreamHello { key: 0, actor, nonce: [node as u8; 16] }
     }
 
-    /// Two ends after their hellos.
+    /// Returns both ends of a stream after the exchange of hellos.
     fn pair() -> (PushPullSession, PushPullSession) {
         let (one, other) = (hello(1), hello(2));
         let mut caller = PushPullSession::new(one, Some(other.actor), now());
@@ -212,7 +212,7 @@ mod tests {
         assert_eq!(received, records.concat());
         assert_eq!((caller.turns, called.turns), (1, 1));
         assert!(called.authentic && !caller.authentic);
-        // And back.
+        // Check the opposite direction.
         let (bytes, frames) = called.turn(&[]);
         assert_eq!(frames, 1);
         caller.receive(&bytes).unwrap();

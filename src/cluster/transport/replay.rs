@@ -1,13 +1,13 @@
-//! Protection against replay: which numbers of a sender were received. A sliding window, as IPsec's
+//! Replay protection: a sliding window of the sequence numbers received from a sender, as in IPsec
 //! (RFC 4303, section 3.4.3).
 
-/// Numbers that may come in any order. A sender's numbers run over all its recipients: at 10 000
-/// datagrams a second this is a tenth of a second.
+/// How far datagrams may be reordered. A sender uses one sequence for all recipients, so at 10,000
+/// datagrams per second the window covers 100 ms.
 pub const WINDOW: u64 = 1024;
 
 const WORDS: usize = (WINDOW / 64) as usize;
 
-/// The numbers of one boot of one sender.
+/// The sequence numbers received from one boot of one sender.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Replay {
     highest: u64,
@@ -24,7 +24,7 @@ impl Replay {
         self.highest - number < WINDOW && self.seen[word(number)] & bit(number) == 0
     }
 
-    /// Records that `number` was received; only after its datagram was authenticated.
+    /// Records that `number` was received. Call this only after authenticating the datagram.
     pub fn record(&mut self, number: u64) {
         if number > self.highest {
             if number - self.highest >= WINDOW {
@@ -71,7 +71,7 @@ mod tests {
         assert!(receive(&mut replay, 5) && !receive(&mut replay, 5));
         assert!(receive(&mut replay, 3) && !receive(&mut replay, 3));
         assert!(receive(&mut replay, 1028) && receive(&mut replay, 6));
-        // 5 + 1024 is not above the window yet; 5 falls out with it.
+        // Receiving 5 + 1024 moves the window just past 5.
         assert!(receive(&mut replay, 1029) && !receive(&mut replay, 5));
         assert!(receive(&mut replay, 1_000_000) && !receive(&mut replay, 1_000_000 - WINDOW));
         assert!(receive(&mut replay, 1_000_001 - WINDOW));

@@ -1,4 +1,4 @@
-//! Sockets of push/pull: one task per stream, which carries bytes and does not interpret them.
+//! Push/pull sockets. Each stream has one task, which transfers bytes without interpreting them.
 
 use std::collections::HashMap;
 use std::io;
@@ -21,18 +21,18 @@ use crate::cluster::calls::CLOSED;
 /// Log target of this file, kept from 0.1.0.
 const LOG: &str = "tidegate::cluster::streams";
 
-/// Most bytes read at once.
+/// Maximum bytes per read.
 const PIECE: usize = 16 << 10;
-/// Events that wait for the machine; when there are as many, streams are not read.
+/// Capacity of the event queue to the state machine. Streams are not read while it is full.
 const WAITING: usize = 16;
-/// Time for the last bytes and their acknowledgement.
+/// Time allowed for the peer to receive the final bytes and close its end.
 const CLOSING: Duration = Duration::from_secs(5);
-/// Pause after an accept that failed for want of descriptors.
+/// Delay after a failed accept, which usually means that file descriptors are exhausted.
 const PAUSE: Duration = Duration::from_millis(200);
-/// Most incoming streams, those included whose last bytes are on their way.
+/// Maximum incoming streams, including streams that are closing.
 const MOST: usize = 320;
-/// Between two accepts: a flood of connections must not keep gossip from its work, and has to come
-/// so slowly that a real peer can authenticate itself before newer connections push it out.
+/// Delay between accepts. It keeps a connection flood from starving gossip, and gives a real peer
+/// time to authenticate before newer connections evict it.
 const BETWEEN: Duration = Duration::from_millis(2);
 
 /// An event of a stream's socket.
@@ -47,24 +47,24 @@ pub(in crate::cluster) enum SocketEvent {
 
 /// All streams.
 pub(in crate::cluster) struct Streams {
-    /// Source address of outgoing streams; `None`: the system chooses.
+    /// Source address of outgoing streams, or `None` to let the system choose.
     own: Option<IpAddr>,
-    /// Bytes that each is to send, and its task. When the sender is dropped, a stream ends once all
-    /// is sent.
+    /// Each stream's send queue and task. Dropping the sender closes the stream after the queued
+    /// bytes are sent.
     open: HashMap<StreamId, (UnboundedSender<Vec<u8>>, AbortHandle)>,
     room: Arc<Semaphore>,
     events_sender: Sender<(StreamId, SocketEvent)>,
     events: Receiver<(StreamId, SocketEvent)>,
-    /// Accepted connections, served once the machine knows of them.
+    /// Accepted connections. Each is served once it is reported to the state machine.
     accepted: Receiver<(TcpStream, SocketAddr)>,
     /// Number of the last incoming stream.
     incoming: u64,
 }
 
 impl Streams {
-    /// Accepts connections on `listener` from now on.
+    /// Starts accepting connections on `listener`.
     pub(in crate::cluster) fn open(listener: StdListener) -> io::Result<Streams> {
-        // Firewalls may know nodes by their addresses.
+        // Connect from the listening address, because firewalls may filter by source address.
         let own = Some(listener.local_addr()?.ip()).filter(|ip| !ip.is_unspecified());
         let (events_sender, events) = channel(WAITING);
         let (accepted_sender, accepted) = channel(1);
@@ -128,14 +128,15 @@ impl Streams {
         Some(stream)
     }
 
-    /// Sends `bytes`, unless the stream is over.
+    /// Sends `bytes`, unless the stream is closed.
     pub(in crate::cluster) fn write(&mut self, stream: StreamId, bytes: Vec<u8>) {
         if let Some((out, _)) = self.open.get(&stream) {
             let _ = out.send(bytes);
         }
     }
 
-    /// Ends a stream: a graceful one once all is sent, any other at once, which makes room.
+    /// Closes a stream. A graceful close first sends the queued bytes. Otherwise the stream is
+    /// aborted, which frees its slot immediately.
     pub(in crate::cluster) fn close(&mut self, stream: StreamId, graceful: bool) {
         if let Some((_, task)) = self.open.remove(&stream)
             && !graceful
@@ -171,7 +172,7 @@ async fn accept(listener: TcpListener, accepted: Sender<(TcpStream, SocketAddr)>
     }
 }
 
-/// Carries bytes both ways until the other end closes, or the machine ends the stream.
+/// Transfers bytes in both directions until the peer or the state machine closes the stream.
 async fn carry(
     stream: StreamId,
     mut socket: TcpStream,
@@ -198,7 +199,8 @@ async fn carry(
                     Err(_) => break "write timed out".to_owned(),
                 },
                 None => {
-                    // Closing with unread bytes would reset what was just sent.
+                    // Closing with unread data would send a TCP reset and could discard the last
+                    // bytes.
                     let end = async {
                         socket.shutdown().await?;
                         while socket.read(&mut buffer).await? > 0 {}

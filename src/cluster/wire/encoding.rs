@@ -1,32 +1,34 @@
-//! Encoding of records by bincode, which only this module uses. Every decode is bounded, so that a
-//! forged length allocates no memory.
+//! Record encoding with bincode, which only this module uses. Every decode is bounded, so that a
+//! forged length cannot cause a large allocation.
 //!
-//! A struct is its fields in their order, without names. So a later version may append fields to
-//! the struct that a record is: an earlier one leaves them alone, and the later one marks them
-//! `#[serde(default)]`, for where they are missing.
+//! A struct is encoded as its fields in order, without names. A later version may therefore append
+//! fields to a record's struct. Earlier versions ignore them, and the later version marks them
+//! `#[serde(default)]` because older peers omit them.
 
 mod fields;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Most bytes that decoding one record may take. They are counted in memory, not on the wire, where
-/// numbers are short: a full datagram of rows becomes about 4 KiB.
+/// Maximum memory used to decode one record, in bytes. Integers are shorter on the wire than in
+/// memory, so a full datagram of rows expands to about 4 KiB.
 const MOST: usize = 16 << 10;
 
-/// The bytes are not a value of the wanted type.
+/// The bytes are not a valid encoding of the expected type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed message")]
 pub struct Undecodable;
 
 /// Appends `value` to `out`.
 pub fn encode<T: Serialize>(value: &T, out: &mut Vec<u8>) {
-    // Writing our own plain types to memory cannot fail; were it to, the peer drops what we send.
+    // Encoding these plain types into memory cannot fail. If it did, the peer would drop the
+    // record.
     let config = bincode::config::standard();
     let _ = bincode::serde::encode_into_std_write(value, out, config);
 }
 
-/// The value at the head of `bytes`; what follows it is a later version's and is left alone.
+/// Decodes the value at the start of `bytes`. Trailing bytes, which a later version may append, are
+/// ignored.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Undecodable> {
     fields::decode(bytes, bincode::config::standard().with_limit::<MOST>()).map_err(|_| Undecodable)
 }
@@ -51,7 +53,7 @@ mod tests {
         rows: Vec<(u64, bool)>,
     }
 
-    /// The same, two versions later.
+    /// The same record, two versions later.
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
     struct Late {
         name: String,
@@ -66,7 +68,7 @@ mod tests {
         7
     }
 
-    /// A record that ends in another one.
+    /// A record whose last field is another record.
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
     struct Around<T> {
         nonce: u64,
@@ -105,7 +107,7 @@ mod tests {
     #[test]
     fn a_field_that_is_cut_short_or_has_no_default_is_not_taken_for_missing() {
         let (whole, part) = (bytes(&late(Some("abc"), 300)), bytes(&early()).len());
-        // At the end of a field.
+        // Truncation is valid only at a field boundary.
         let ends = [part, part + 5];
         for length in 0..whole.len() {
             assert_eq!(

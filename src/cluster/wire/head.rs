@@ -1,32 +1,32 @@
-//! The head of every datagram, in clear.
+//! The unencrypted header of every datagram.
 
 use super::{MAX_DATAGRAM, OVERHEAD, Reason, VERSION};
 use crate::base::{Actor, BootId, NodeId};
 
-/// Bytes of a head.
+/// Header size in bytes.
 pub const HEAD: usize = 24;
 /// Flag: the recipient's node id was not known to the sender.
 pub const ANYONE: u8 = 1;
-/// Flag: the content begins with the recipient's nonce, sealed back.
+/// Flag: the content starts with the recipient's challenge nonce.
 pub const ANSWER: u8 = 2;
 
-/// The head of a datagram.
+/// A datagram header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Head {
-    /// Which key of the cluster seals it; 0 is plaintext.
+    /// ID of the cluster key that encrypts the datagram, or 0 for plaintext.
     pub key: u8,
-    /// What it carries, as on the wire.
+    /// The payload kind, as encoded on the wire.
     pub kind: u8,
     /// [`ANYONE`] and [`ANSWER`].
     pub flags: u8,
-    /// The sender, which only the tag authenticates.
+    /// The sender. It cannot be trusted until the tag is verified.
     pub sender: Actor,
-    /// The sender's running number, 48 bits.
+    /// The sender's 48-bit sequence number.
     pub counter: u64,
 }
 
 impl Head {
-    /// Appends the head to a datagram.
+    /// Appends the header to a datagram.
     pub fn put(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&[VERSION, self.key, self.kind, self.flags]);
         out.extend_from_slice(&self.sender.node.0.to_be_bytes());
@@ -34,7 +34,7 @@ impl Head {
         out.extend_from_slice(&self.counter.to_be_bytes()[2..]);
     }
 
-    /// Decodes the head of a datagram.
+    /// Decodes the header of a datagram.
     ///
     /// # Errors
     /// The datagram's length or version is not valid.
@@ -65,13 +65,13 @@ impl Head {
         self.flags & ANYONE != 0
     }
 
-    /// Whether the content begins with a nonce sent back.
+    /// Whether the content starts with an echoed challenge nonce.
     pub fn answers(&self) -> bool {
         self.flags & ANSWER != 0
     }
 }
 
-/// Up to eight bytes, big-endian.
+/// Decodes a big-endian integer of up to 8 bytes.
 pub(super) fn be(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
 }

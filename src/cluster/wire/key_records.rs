@@ -1,13 +1,13 @@
-//! Copies of a key's records, from its owner to the node that owns it from now on.
+//! Copies of a key's records, sent by its previous owner to its new owner.
 
 use serde::{Deserialize, Serialize};
 
 use super::limits::Counts;
 use crate::base::Actor;
 
-/// Most reporters of one record: each takes 20 bytes at the most.
+/// Maximum reporters in one record. Each takes at most 20 bytes.
 pub const MOST_ACTORS: usize = 32;
-/// Bytes of a record's rows at the most: beside so many actors it fits a datagram.
+/// Maximum size of a record's rows in bytes, so that the rows and the actors fit one datagram.
 pub const MOST_ROWS: usize = 440;
 
 /// Copies of the records of some keys of one limit.
@@ -15,27 +15,27 @@ pub const MOST_ROWS: usize = 440;
 pub struct KeyRecords {
     /// The limit's id.
     pub limit: u64,
-    /// How the sender counts it, for a node that does not have the limit.
+    /// The sender's algorithm for the limit, for a recipient that does not have the limit.
     pub counts: Counts,
-    /// Reporters that rows name by their place here.
+    /// The reporters that rows refer to by index.
     pub actors: Vec<Actor>,
-    /// By key.
+    /// One row per key.
     pub rows: Vec<KeyRecordRow>,
 }
 
-/// The record of one key; where it has very many reporters, with a part of them.
+/// The record of one key. If the key has very many reporters, a row covers only some of them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct KeyRecordRow {
     /// The key's hash.
     pub key: [u8; 8],
     /// Tokens left.
     pub level: f32,
-    /// The newest totals that are in it, by the reporter's place in `actors`.
+    /// The latest totals included in `level`, each with the reporter's index in `actors`.
     pub totals: Vec<(u8, u32)>,
 }
 
 impl KeyRecordRow {
-    /// Bytes that one of so many totals takes at the most.
+    /// Returns the maximum encoded size of a row with `totals` totals.
     pub fn most_bytes(totals: usize) -> usize {
         8 + 4 + 1 + 6 * totals
     }

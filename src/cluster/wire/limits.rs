@@ -1,7 +1,7 @@
-//! Records of limits: usage of a node, and levels of the cluster.
+//! Rate limit records: each node's usage and the cluster-wide token levels.
 //!
-//! Keys are hashes, of which every bit counts: they are written as eight bytes, not as numbers that
-//! are often small.
+//! Keys are uniformly distributed hashes, so they are encoded as 8 bytes rather than as
+//! variable-length integers.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -10,68 +10,68 @@ use serde::{Deserialize, Serialize};
 
 use crate::traffic::{Algorithm, Quota, UsageReport};
 
-/// Most rows of one [`Reports`]: each takes 28 bytes at the most.
+/// Maximum rows in one [`Reports`]. A row takes at most 28 bytes.
 pub const MOST_REPORTS: usize = 39;
-/// Most rows of one [`Levels`]: each takes 21 bytes at the most.
+/// Maximum rows in one [`Levels`]. A row takes at most 21 bytes.
 pub const MOST_LEVELS: usize = 53;
-/// Most rows of one [`LowKeys`]: 12 bytes each.
+/// Maximum rows in one [`LowKeys`]. A row takes 12 bytes.
 pub const MOST_LOW_KEYS: usize = 90;
 
-/// Use of one limit; the actor is the datagram's sender.
+/// The sender's usage of one limit.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Reports {
-    /// To be named in the answer; 0 when none is wanted.
+    /// Sequence number that the response repeats, or 0 if no response is needed.
     pub seq: u32,
     /// The limit's id.
     pub limit: u64,
-    /// How the sender counts it, for an owner that does not have the limit.
+    /// The sender's algorithm for the limit, for an owner that does not have the limit.
     pub counts: Counts,
-    /// By key.
+    /// One row per key.
     pub rows: Vec<ReportRow>,
 }
 
-/// How a limit counts.
+/// A limit's algorithm and parameters.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Counts {
     /// A token bucket.
     Bucket {
         /// Tokens per second.
         rate: f64,
-        /// Tokens.
+        /// Bucket capacity in tokens.
         burst: f64,
     },
     /// A fixed window.
     Window {
         /// Admissions per window.
         limit: u32,
-        /// Milliseconds.
+        /// Window length in milliseconds.
         length: u64,
     },
 }
 
-/// What one actor spent of one key.
+/// One actor's usage of one key.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ReportRow {
     /// The key's hash.
     pub key: [u8; 8],
-    /// Tokens, cumulative; the low bits.
+    /// The low bits of the cumulative number of tokens used.
     pub total: u32,
     /// The part of `total` since the actor began to track the key.
     pub tenure: u32,
     /// The part of `total` that was spent just now.
     pub recent: u32,
-    /// The level by the actor's own count, once an owner has answered it.
+    /// The actor's local estimate of the level. It is set once an owner has responded.
     pub level: Option<f32>,
 }
 
-/// Levels of one limit, by its owner.
+/// Token levels of one limit, sent by the owner of the keys.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Levels {
-    /// Of the reports that this answers; 0 when it answers none.
+    /// Sequence number of the reports that this responds to, or 0 if it is unsolicited.
     pub seq: u32,
     /// The limit's id.
     pub limit: u64,
-    /// By key.
+    /// One row per key.
     pub rows: Vec<LevelRow>,
 }
 
@@ -80,24 +80,24 @@ pub struct Levels {
 pub struct LevelRow {
     /// The key's hash.
     pub key: [u8; 8],
-    /// Tokens left; below zero when more was admitted than there was.
+    /// Tokens left. The value is negative after over-admission.
     pub level: f32,
-    /// The recipient's newest total that is in it.
+    /// The recipient's latest total that is included in `level`.
     pub acked: u32,
-    /// Tokens per second that the others take.
+    /// Tokens per second that the other nodes consume.
     pub remote: f32,
 }
 
-/// Keys of one limit that run low.
+/// Keys of one limit that have few tokens left.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LowKeys {
     /// The limit's id.
     pub limit: u64,
-    /// By key.
+    /// One row per key.
     pub rows: Vec<LowKeyRow>,
 }
 
-/// A key that runs low.
+/// A key that has few tokens left.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LowKeyRow {
     /// The key's hash.
@@ -109,20 +109,20 @@ pub struct LowKeyRow {
 /// Request for a token of a strict limit.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TokenRequest {
-    /// To be named in the answer.
+    /// Request ID that the reply repeats.
     pub ticket: u64,
     /// The limit's id.
     pub limit: u64,
-    /// How the sender counts it.
+    /// The sender's algorithm for the limit.
     pub counts: Counts,
-    /// The sender's use, the requested token included.
+    /// The sender's usage, including the requested token.
     pub row: ReportRow,
 }
 
 /// The reply to a [`TokenRequest`].
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TokenReply {
-    /// As in the request.
+    /// The ID of the request.
     pub ticket: u64,
     /// Whether the token is granted.
     pub granted: bool,
@@ -150,9 +150,9 @@ impl From<Algorithm> for Counts {
 }
 
 impl Counts {
-    /// The algorithm; `None` when the numbers are not valid.
+    /// Returns the algorithm, or `None` if the parameters are invalid.
     pub fn algorithm(self) -> Option<Algorithm> {
-        /// No window is longer.
+        /// Maximum window length in milliseconds.
         const YEAR: u64 = 365 * 24 * 3600 * 1000;
         match self {
             Counts::Bucket { rate, burst } => Quota::new(rate, burst).map(Algorithm::TokenBucket),

@@ -1,13 +1,13 @@
-//! Wire format of gossip. A datagram:
+//! The gossip wire format. A datagram has this layout:
 //!
 //! ```text
 //!  0        1         2       3        4             12         18          24
 //!  | version | key id | type  | flags  | sender node | its boot  | counter   | payload … | tag 16 |
 //! ```
 //!
-//! Numbers are big-endian. The key id names the cluster's key that [`seal`]s the payload; 0 is
-//! [`plain`]text. The recipient is not on the wire, but part of what the tag authenticates;
-//! [`ANYONE`] in the flags says that the sender did not know it.
+//! Integers are big-endian. The key ID selects the cluster key that encrypts the payload (see
+//! [`seal`]), and 0 means plaintext (see [`plain`]). The recipient is not transmitted, but the tag
+//! authenticates it. The [`ANYONE`] flag means that the sender did not know the recipient.
 
 pub mod encoding;
 pub mod head;
@@ -28,13 +28,13 @@ pub use plain::{PlainCodec, PlainDatagram};
 pub use reason::Reason;
 pub use seal::{AssociatedData, Seal};
 
-/// The version of the format; datagrams of others are dropped.
+/// The wire format version. Datagrams with any other version are dropped.
 pub const VERSION: u8 = 1;
-/// Fits IPv6's smallest MTU.
+/// Maximum datagram size. It fits the minimum IPv6 MTU.
 pub const MAX_DATAGRAM: usize = 1200;
-/// Head and tag.
+/// Combined size of the header and the tag.
 pub const OVERHEAD: usize = head::HEAD + TAG;
-/// Room for a payload, beside a nonce that is sent back.
+/// Maximum payload size. It leaves room for an echoed challenge nonce.
 pub const MAX_PAYLOAD: usize = MAX_DATAGRAM - OVERHEAD - NONCE;
 /// The key id of plaintext.
 pub const PLAINTEXT: u8 = 0;
@@ -46,29 +46,29 @@ const NONCE: usize = 8;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Kind {
-    /// foca's own message: membership.
+    /// A foca membership message.
     Swim = 1,
     /// Joining: requests, challenges and refusals.
     Join = 2,
     /// Names, versions and configurations of nodes.
     Meta = 3,
-    /// Use of limits.
+    /// Rate limit usage.
     Counters = 4,
-    /// Verdicts on backends.
+    /// Backend health verdicts and circuit breaker state.
     Health = 5,
-    /// Comparing views of the members.
+    /// Comparison of membership views.
     View = 6,
-    /// Challenges between boots, which begin their sessions.
+    /// Challenges that establish a session between two boots.
     Hello = 7,
-    /// Overrides of operators.
+    /// Overrides issued by operators.
     Overrides = 8,
     /// Connections in flight.
     Load = 9,
-    /// Permits of caps over the cluster, and shared bandwidth.
+    /// Permits for cluster-wide connection limits, and bandwidth shares.
     Permits = 10,
-    /// Push/pull, which goes over a [`stream`] and in no datagram.
+    /// Push/pull, which uses a [`stream`] and is never sent in a datagram.
     PushPull = 11,
-    /// Secrets of session tickets, never in plaintext.
+    /// Session ticket secrets. They are never sent in plaintext.
     Tickets = 12,
 }
 
@@ -89,7 +89,7 @@ impl Kind {
         Kind::Tickets,
     ];
 
-    /// Its label in metrics.
+    /// Returns the metric label.
     pub fn label(self) -> &'static str {
         match self {
             Kind::Swim => "swim",
@@ -107,13 +107,13 @@ impl Kind {
         }
     }
 
-    /// The kind that is `byte` on the wire.
+    /// Returns the kind that `byte` encodes.
     pub fn of(byte: u8) -> Option<Kind> {
         Kind::ALL.into_iter().find(|kind| *kind as u8 == byte)
     }
 }
 
-/// Encoded records in their order, in as few payloads as hold them.
+/// Packs encoded records into as few payloads as possible, preserving their order.
 pub fn pack(records: impl IntoIterator<Item = Vec<u8>>) -> Vec<Vec<u8>> {
     let mut payloads: Vec<Vec<u8>> = Vec::new();
     for record in records {

@@ -1,5 +1,5 @@
-//! Records of overrides: bans, drains and changes of backends. The node's state file holds the same
-//! rows as JSON. No wall clock: what ends, ends after so many milliseconds.
+//! Override records: bans, drains and backend changes. The node's state file stores the same rows
+//! as JSON. Expiry is given in remaining milliseconds, so it does not depend on the wall clock.
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -8,84 +8,85 @@ use super::encoding::Undecodable;
 use super::text::showable;
 use crate::base::{Actor, Endpoint, RuleName};
 
-/// Longest name of a rule, a backend or a node in an override.
+/// Maximum length of a rule, backend or node name in an override.
 pub(in crate::cluster) const MOST_TEXT: usize = 255;
-/// Bytes of a node's name: so many tell well enough which node it was.
+/// Maximum length of the issuing node's name in bytes, which is enough to identify the node.
 pub const MOST_BY: usize = 32;
-/// No version is above this: numbers can grow on. What peers send is bounded by the clock as well.
+/// Maximum version. It leaves room for increments without overflow. Versions from peers are also
+/// bounded by the clock.
 const MOST_VERSION: u64 = u64::MAX / 2;
-/// Two years: no override and no memory of one is longer.
+/// Maximum duration and retention time of an override: two years.
 const LONGEST_MS: u64 = 2 * 366 * 24 * 3600 * 1000;
 
 /// Digest of all overrides: equal stores have equal digests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OverridesDigest {
-    /// How many.
+    /// Number of overrides.
     pub count: u32,
-    /// Of all of them, in any order.
+    /// Order-independent hash of all overrides.
     pub hash: u64,
 }
 
-/// Request for the overrides that the sender lacks, as far as its sums tell.
+/// Request for the overrides in the buckets whose sums differ from the sender's.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PullOverrides {
-    /// A sum of 4 bytes for each part of the sender's store.
+    /// A 4-byte sum for each bucket of the sender's store.
     pub sums: Vec<u8>,
 }
 
-/// Writer of a register, when it was written, and how long it lasts.
+/// The writer, version and lifetime of an override.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stamp {
-    /// The later wins. Milliseconds since 1970, or more.
+    /// The highest version wins. It is at least the Unix time of the write in milliseconds.
     pub version: u64,
-    /// Decides between equal versions.
+    /// Breaks ties between equal versions.
     pub writer: Actor,
-    /// Name of the node where it was ordered.
+    /// Name of the node on which the override was issued.
     pub by: String,
-    /// Milliseconds for which it still holds.
+    /// Milliseconds until the override expires.
     pub left_ms: Option<u64>,
-    /// Milliseconds for which it is still remembered.
+    /// Milliseconds until the override is removed from the store.
     pub keep_ms: Option<u64>,
 }
 
 /// A ban.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BanRow {
-    /// A network.
+    /// The banned network.
     pub client: String,
-    /// Whether live connections were ended; `None`: the ban was lifted.
+    /// Whether open connections are closed, or `None` if the ban was lifted.
     pub cut: Option<bool>,
-    /// Its stamp.
+    /// Writer, version and lifetime.
     pub stamp: Stamp,
 }
 
 /// A drain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DrainRow {
-    /// Rule.
+    /// Rule name.
     pub rule: String,
     /// Backend, as configured.
     pub backend: String,
-    /// Fingerprint of its configuration; `None`: the drain was lifted.
+    /// Fingerprint of the backend's configuration, or `None` if the drain was lifted.
     pub mark: Option<u64>,
-    /// Its stamp.
+    /// Writer, version and lifetime.
     pub stamp: Stamp,
 }
 
 /// A change of a rule's backends.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackendRow {
-    /// Rule.
+    /// Rule name.
     pub rule: String,
     /// Backend, as configured.
     pub backend: String,
-    /// What is changed.
+    /// The change.
     pub change: Change,
-    /// Its stamp.
+    /// Writer, version and lifetime.
     pub stamp: Stamp,
 }
 
-/// As `OverrideValue`, for backends.
+/// The wire form of the `OverrideValue` variants that change backends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[expect(missing_docs, reason = "as in `OverrideValue`")]
@@ -97,7 +98,7 @@ pub enum Change {
 }
 
 impl Stamp {
-    /// Whether its values can be right, whoever wrote them.
+    /// Whether all fields are within their bounds.
     pub fn is_valid(&self) -> bool {
         let short = |ms: &Option<u64>| ms.is_none_or(|ms| ms <= LONGEST_MS);
         self.version <= MOST_VERSION
@@ -109,12 +110,12 @@ impl Stamp {
 }
 
 impl BanRow {
-    /// The network; `None` when it is none.
+    /// Returns the network, or `None` if it cannot be parsed.
     pub fn network(&self) -> Option<IpNet> {
         self.client.parse().ok().map(|network: IpNet| network.trunc())
     }
 
-    /// Refuses what could not be a ban.
+    /// Rejects an invalid ban.
     pub(super) fn checked(self) -> Result<BanRow, Undecodable> {
         let valid = self.network().is_some() && self.stamp.is_valid();
         if valid { Ok(self) } else { Err(Undecodable) }
@@ -122,12 +123,12 @@ impl BanRow {
 }
 
 impl DrainRow {
-    /// The rule and its backend; `None` when they could not be configured so.
+    /// Returns the rule and the backend, or `None` if either is invalid.
     pub fn target(&self) -> Option<(RuleName, Endpoint)> {
         target(&self.rule, &self.backend)
     }
 
-    /// Refuses what could not be a drain.
+    /// Rejects an invalid drain.
     pub(super) fn checked(self) -> Result<DrainRow, Undecodable> {
         let valid = self.target().is_some() && self.stamp.is_valid();
         if valid { Ok(self) } else { Err(Undecodable) }
@@ -135,12 +136,12 @@ impl DrainRow {
 }
 
 impl BackendRow {
-    /// The rule and its backend; `None` when they could not be configured so.
+    /// Returns the rule and the backend, or `None` if either is invalid.
     pub fn target(&self) -> Option<(RuleName, Endpoint)> {
         target(&self.rule, &self.backend)
     }
 
-    /// Refuses what could not be a change of backends.
+    /// Rejects an invalid backend change.
     pub(super) fn checked(self) -> Result<BackendRow, Undecodable> {
         let valid = self.target().is_some() && self.stamp.is_valid();
         if valid { Ok(self) } else { Err(Undecodable) }

@@ -1,4 +1,4 @@
-//! Records of permits: reports of holders, grants of owners, and what a key's new owner pulls.
+//! Permit records: holder reports, owner grants, and the loans that a key's new owner pulls.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,9 +9,9 @@ use crate::traffic::CapKey;
 /// A holder's usage and needs for some keys of one cap.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PermitReport {
-    /// The cap.
+    /// The limit's ID.
     pub limit: u64,
-    /// By key.
+    /// One row per key.
     pub rows: Vec<PermitReportRow>,
 }
 
@@ -20,32 +20,32 @@ pub struct PermitReport {
 pub struct PermitReportRow {
     /// The key's hash.
     pub key: u64,
-    /// See [`HolderReport`], as for all below.
+    /// The life number. [`HolderReport`] describes this field and the following ones.
     pub life: u64,
-    /// Running number.
+    /// Sequence number.
     pub seq: u64,
-    /// Connections.
+    /// Open connections.
     pub used: u32,
-    /// Permits.
+    /// Permits held.
     pub held: u32,
-    /// Permits for connections that are there or wait.
+    /// Permits needed for open and waiting connections.
     pub needed: u32,
-    /// The same, and some to spare.
+    /// Permits needed, plus spare permits.
     pub wanted: u32,
-    /// The cap.
+    /// The limit as configured on the holder.
     pub cap: u32,
-    /// Taken of what was given.
+    /// Cumulative permits accepted from this owner.
     pub taken: u32,
-    /// 1: eager, 2: instead of the primary.
+    /// Bit flags: 1 is `eager`, 2 is `instead`.
     pub flags: u8,
 }
 
 /// An owner's grants for some keys of one cap.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PermitGrants {
-    /// The cap.
+    /// The limit's ID.
     pub limit: u64,
-    /// By key.
+    /// One row per key.
     pub rows: Vec<PermitGrantRow>,
 }
 
@@ -54,71 +54,71 @@ pub struct PermitGrants {
 pub struct PermitGrantRow {
     /// The key's hash.
     pub key: u64,
-    /// See [`Grant`], as for all below.
+    /// The life number. [`Grant`] describes this field and the following ones.
     pub life: u64,
-    /// Which report it answers.
+    /// Sequence number of the acknowledged report.
     pub seq: u64,
-    /// Permits given.
+    /// Cumulative permits granted.
     pub given: u32,
-    /// 1: full, 2: tight, 4: recall.
+    /// Bit flags: 1 is `full`, 2 is `tight`, 4 is `recall`.
     pub flags: u8,
 }
 
-/// Request of a key's new owner for the records of the former one.
+/// A request from a key's new owner for the previous owner's loans.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PullPermitRecords {
-    /// The cap.
+    /// The limit's ID.
     pub limit: u64,
     /// The key's hash.
     pub key: u64,
 }
 
-/// The answer, in as many parts as it takes.
+/// One part of the response to a pull.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PermitRecords {
-    /// The cap.
+    /// The limit's ID.
     pub limit: u64,
     /// The key's hash.
     pub key: u64,
-    /// Which part, from 0.
+    /// Zero-based index of this part.
     pub part: u16,
-    /// Of how many.
+    /// Total number of parts.
     pub parts: u16,
     /// Holders and the permits lent to them.
     pub rows: Vec<(Actor, u32)>,
 }
 
-/// Ping of a backup that doubts its primary, and the answer.
+/// A ping from a backup that suspects its primary has failed, or the reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PermitPing {
-    /// Whether it is the answer.
+    /// Whether this is the reply.
     pub answer: bool,
 }
 
 /// A node's demand for some keys of one bandwidth limit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BandwidthReport {
-    /// The limit.
+    /// The limit's ID.
     pub limit: u64,
-    /// The key's hash, the rate of all nodes, bytes per second moved, and whether the node needs
-    /// more.
+    /// For each key: its hash, the cluster-wide rate, the bytes per second transferred, and whether
+    /// the node needs more.
     pub rows: Vec<(u64, u64, u64, bool)>,
 }
 
 /// A node's shares of some keys of one bandwidth limit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BandwidthShares {
-    /// The limit.
+    /// The limit's ID.
     pub limit: u64,
-    /// The key's hash, and bytes per second.
+    /// For each key: its hash, and the share in bytes per second.
     pub rows: Vec<(u64, u64)>,
 }
 
-/// Most holders in one part of [`PermitRecords`].
+/// Maximum holders in one part of [`PermitRecords`].
 pub const ROWS_IN_PART: usize = 40;
 
 impl PermitReportRow {
-    /// The row of a report.
+    /// Converts a report to a row.
     pub fn new(key: KeyHash, report: &HolderReport) -> Self {
         let HolderReport { life, seq, used, held, needed, wanted, cap, taken, eager, instead } =
             *report;
@@ -126,7 +126,7 @@ impl PermitReportRow {
         PermitReportRow { key: key.0, life, seq, used, held, needed, wanted, cap, taken, flags }
     }
 
-    /// The report of the row.
+    /// Converts the row to a report.
     pub fn report(&self) -> HolderReport {
         let PermitReportRow { key: _, life, seq, used, held, needed, wanted, cap, taken, flags } =
             *self;
@@ -136,14 +136,14 @@ impl PermitReportRow {
 }
 
 impl PermitGrantRow {
-    /// The row of a grant.
+    /// Converts a grant to a row.
     pub fn new(key: KeyHash, grant: &Grant) -> Self {
         let Grant { life, seq, given, full, tight, recall } = *grant;
         let flags = u8::from(full) | u8::from(tight) << 1 | u8::from(recall) << 2;
         PermitGrantRow { key: key.0, life, seq, given, flags }
     }
 
-    /// The grant of the row.
+    /// Converts the row to a grant.
     pub fn grant(&self) -> Grant {
         let PermitGrantRow { key: _, life, seq, given, flags } = *self;
         let (full, tight, recall) = (flags & 1 != 0, flags & 2 != 0, flags & 4 != 0);
@@ -151,7 +151,7 @@ impl PermitGrantRow {
     }
 }
 
-/// A cap's key by its numbers on the wire.
+/// Builds a key from the limit ID and key hash used on the wire.
 pub fn cap_key(limit: u64, key: u64) -> CapKey {
     CapKey { limit: LimitId(limit), key: KeyHash(key) }
 }

@@ -1,14 +1,14 @@
-//! Plaintext datagrams. The tag is the label's hash (8 bytes), so that clusters on one network
-//! ignore each other, and a checksum (8 bytes) over the recipient's node id, the head and the
-//! payload, keyed by the label, so that datagrams that were corrupted or meant for another node are
-//! dropped. It authenticates no sender.
+//! Plaintext datagrams. The tag has two 8-byte parts. The first is the hash of the cluster label,
+//! so that clusters on the same network ignore each other. The second is a checksum, keyed by the
+//! label, over the recipient's node ID, the header and the payload. It detects corrupted and
+//! misdirected datagrams. The tag does not authenticate the sender.
 
 use super::head::{ANYONE, HEAD, Head};
 use super::{Kind, OVERHEAD, PLAINTEXT, Reason, TAG};
 use crate::base::id::stable_hash;
 use crate::base::{Actor, NodeId};
 
-/// Salt of a label's hash; anything fixed will do.
+/// Salt for the label hash. The value is arbitrary but must not change.
 const LABEL_SALT: u64 = 0x6c61_6265_6c00_0001;
 
 /// Encodes and decodes one node's plaintext datagrams.
@@ -19,28 +19,28 @@ pub struct PlainCodec {
     counter: u64,
 }
 
-/// A datagram that is whole and meant for this node.
+/// An intact datagram addressed to this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PlainDatagram<'a> {
     /// Kind of its payload.
     pub kind: Kind,
-    /// The alleged sender.
+    /// The claimed sender, which is not authenticated.
     pub sender: Actor,
-    /// The sender's running number.
+    /// The sender's sequence number.
     pub counter: u64,
     /// Whether the sender did not know the recipient's node id.
     pub anyone: bool,
-    /// Foca's message or records, by kind.
+    /// A foca message or records, depending on `kind`.
     pub payload: &'a [u8],
 }
 
 impl PlainCodec {
-    /// That of the node `own` in the cluster called `label`.
+    /// Creates the codec for node `own` in the cluster named `label`.
     pub fn new(label: &str, own: Actor) -> Self {
         PlainCodec { label: hash_of_label(label), own, counter: 0 }
     }
 
-    /// A datagram for `to`, or for any node at the address it is sent to.
+    /// Encodes a datagram for `to`, or for any node at the destination address if `to` is `None`.
     pub fn encode(&mut self, kind: Kind, to: Option<NodeId>, payload: &[u8]) -> Vec<u8> {
         self.counter += 1;
         let mut bytes = Vec::with_capacity(OVERHEAD + payload.len());
@@ -54,7 +54,7 @@ impl PlainCodec {
         bytes
     }
 
-    /// Decodes a datagram, or says why it is not for this node.
+    /// Decodes a datagram, or returns the reason to drop it.
     pub fn decode<'a>(&self, bytes: &'a [u8]) -> Result<PlainDatagram<'a>, Reason> {
         let head = Head::read(bytes)?;
         if head.key != PLAINTEXT {
@@ -82,7 +82,7 @@ impl PlainCodec {
     }
 
     fn checksum(&self, to: Option<NodeId>, body: &[u8]) -> u64 {
-        // Node id 0 stands for anyone; no node has it.
+        // Node ID 0 is never assigned and means any recipient.
         checksum(self.label, to.map_or(0, |node| node.0), body)
     }
 }
@@ -91,7 +91,7 @@ pub(super) fn hash_of_label(label: &str) -> u64 {
     stable_hash(LABEL_SALT, label.as_bytes())
 }
 
-/// Checksum over `body`, which is meant for `recipient` alone.
+/// Computes a checksum of `body` that is valid only for `recipient`.
 pub(super) fn checksum(label: u64, recipient: u64, body: &[u8]) -> u64 {
     stable_hash(label ^ stable_hash(recipient, b"recipient"), body)
 }

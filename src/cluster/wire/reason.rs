@@ -12,7 +12,7 @@ macro_rules! reasons {
             /// All reasons, in order of their discriminants.
             pub const ALL: &'static [Reason] = &[$(Reason::$name),+];
 
-            /// Its label in metrics.
+            /// Returns the metric label.
             pub fn label(self) -> &'static str {
                 match self {
                     $(Reason::$name => $label),+
@@ -23,49 +23,49 @@ macro_rules! reasons {
 }
 
 reasons! {
-    /// No room for header and tag.
+    /// Too short to contain the header and the tag.
     TooShort = "too_short",
     /// Longer than any valid datagram.
     TooLong = "too_long",
-    /// Another version of the wire format.
+    /// Uses another version of the wire format.
     BadVersion = "bad_version",
-    /// Sealed by a key that this node does not have.
+    /// Encrypted with a key that this node does not have.
     UnknownKey = "unknown_key",
-    /// Of another cluster.
+    /// Belongs to another cluster.
     BadLabel = "bad_label",
     /// Plaintext that was corrupted, or meant for another node.
     BadChecksum = "bad_checksum",
-    /// A seal that does not hold: another key of that name, another label, another recipient,
-    /// forged or corrupted.
+    /// Authentication failed. The key, label or recipient differs, or the datagram was forged or
+    /// corrupted.
     BadSeal = "bad_seal",
-    /// Sealed, and received before or too late.
+    /// Encrypted, but a duplicate or older than the replay window.
     Replay = "replay",
-    /// Sealed by a boot that has not passed its challenge.
+    /// Encrypted by a boot that has not passed its challenge.
     UnknownBoot = "unknown_boot",
-    /// Sealed without a recipient, and not a first join.
+    /// Encrypted without a recipient, and not an initial join request.
     Unaddressed = "unaddressed",
-    /// Plaintext where a seal is required: by this node, or for this kind of content.
+    /// Plaintext, although this node or this kind of content requires encryption.
     Plaintext = "plaintext",
-    /// Whole, but of an unknown type.
+    /// Intact, but of an unknown type.
     UnknownType = "unknown_type",
-    /// Whole, but its content is not what its type says.
+    /// Intact, but the content is not valid for its type.
     Undecodable = "undecodable",
     /// Sent by this node itself.
     Own = "own",
     /// Counters or verdicts of a node that is not a member.
     UnknownSender = "unknown_sender",
-    /// More per second than a peer may send.
+    /// The sender exceeded its rate limit.
     RateLimited = "rate_limited",
     /// Plaintext from a public address.
     PublicAddress = "public_address",
-    /// An identity, or an override, from more than a day ahead, or a ticket secret from beyond the
-    /// next epoch.
+    /// An identity or override dated more than a day ahead, or a ticket secret for an epoch after
+    /// the next one.
     FutureGeneration = "future_generation",
-    /// There are as many members as there may be.
+    /// The cluster has reached its maximum number of members.
     MembersFull = "members_full",
-    /// The answer to a challenge that this node did not make, or made long ago.
+    /// A response to an unknown or expired challenge.
     BadNonce = "bad_nonce",
-    /// A node that claims an address or a name that another one holds.
+    /// The sender claims an address or name that another node uses.
     Duplicate = "duplicate",
 }
 
@@ -80,7 +80,7 @@ impl Default for Drops {
 }
 
 impl Drops {
-    /// One more.
+    /// Counts one dropped datagram.
     pub fn count(&mut self, reason: Reason) {
         self.0[reason as usize] += 1;
     }
@@ -90,7 +90,7 @@ impl Drops {
         self.0[reason as usize]
     }
 
-    /// All, labelled.
+    /// Returns every count with its metric label.
     pub fn all(&self) -> Vec<(&'static str, u64)> {
         Reason::ALL.iter().map(|reason| (reason.label(), self.of(*reason))).collect()
     }

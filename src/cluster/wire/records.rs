@@ -1,11 +1,11 @@
-//! Records: the payload of all datagrams but foca's, and foca's broadcast items.
+//! Records. They form the payload of all non-foca datagrams and of foca's broadcast items.
 //!
 //! ```text
 //!   | type 1 | length 2 | body …          | type 1 | length 2 | body …
 //! ```
 //!
-//! A reader skips types that it does not know, and what a later version appended to a body. Nodes
-//! of several versions live in one cluster: docs/internals/wire.md tells how to add to the table.
+//! A reader skips unknown types and any bytes that a later version appended to a body. A cluster
+//! may run several versions, so see `docs/internals/wire.md` before extending the table.
 
 mod calls;
 mod circuits;
@@ -37,8 +37,8 @@ pub use members::{
 pub use sessions::{DuplicateId, SessionChallenge};
 pub use tickets::{TicketRow, TicketsDigest};
 
-/// Defines each type of record in one place: its number, its body, and the function of the body
-/// that refuses values that are not valid.
+/// Defines each record type in one place: its number, its body, and an optional method of the body
+/// that rejects invalid values.
 macro_rules! table {
     (
         bare { $($(#[$bare_doc:meta])* $bare_type:literal = $bare:ident;)+ }
@@ -52,7 +52,7 @@ macro_rules! table {
         }
 
         impl Record {
-            /// Its type on the wire.
+            /// Returns the type number used on the wire.
             fn number(&self) -> u8 {
                 match self {
                     $(Record::$bare => $bare_type,)+
@@ -67,7 +67,7 @@ macro_rules! table {
                 }
             }
 
-            /// `None`: the type is unknown.
+            /// Decodes a record body. Returns `None` if the type is unknown.
             fn of(number: u8, body: &[u8]) -> Result<Option<Record>, Undecodable> {
                 Ok(Some(match number {
                     $($bare_type => Record::$bare,)+
@@ -91,7 +91,7 @@ table! {
         1 = Join(Join, checked);
         /// Request to prove the claimed address.
         2 = Challenge(Challenge, checked);
-        /// Refusal of a join.
+        /// Rejection of a join request.
         3 = Refused(Refused, checked);
         /// Name, version and configuration of a node.
         4 = Meta(Meta, checked);
@@ -103,31 +103,31 @@ table! {
         11 = ViewDigest(ViewDigest);
         /// Part of the sender's view of the members.
         12 = ViewPart(ViewPart);
-        /// Digest of the sender's whole state.
+        /// Digest of the sender's complete state.
         13 = StateDigest(StateDigest);
-        /// Refusal of a join because one of the two clocks is wrong.
+        /// Rejection of a join request because of clock skew.
         14 = OtherTime(OtherTime, checked);
         /// Digest of the members that the sender knows to be gone.
         15 = GoneDigest(GoneDigest);
-        /// One of them.
+        /// A member that is gone.
         16 = Gone(Gone, checked);
-        /// Use of one limit.
+        /// Usage of one limit.
         20 = Reports(Reports);
-        /// Levels of one limit.
+        /// Token levels of one limit.
         21 = Levels(Levels);
-        /// Keys of one limit that run low.
+        /// Keys of one limit that have few tokens left.
         22 = LowKeys(LowKeys);
         /// Request for a token of a strict limit.
         23 = TokenRequest(TokenRequest);
-        /// Reply to it.
+        /// Reply to a token request.
         24 = TokenReply(TokenReply);
         /// Records of keys, for their new owner.
         25 = KeyRecords(KeyRecords);
         /// A request or response about the usage of rate limits.
         26 = Usage(UsageMessage);
-        /// Request to prove that a boot lives.
+        /// Request to prove that a boot is running.
         30 = SessionChallenge(SessionChallenge);
-        /// Notice that two boots of one node live.
+        /// Notice that two running boots have the same node ID.
         31 = DuplicateId(DuplicateId);
         /// Digest of the sender's overrides.
         40 = OverridesDigest(OverridesDigest);
@@ -139,13 +139,13 @@ table! {
         43 = Drain(DrainRow, checked);
         /// A change of a rule's backends.
         44 = Backend(BackendRow, checked);
-        /// A drain that ends live connections; the drain itself is sent as well.
+        /// A drain that closes open connections. A plain drain record is sent as well.
         45 = CutDrain(DrainRow, checked);
         /// Part of the sender's verdicts.
         50 = HealthPart(HealthPart);
         /// The sender's connections to backends.
         51 = Load(LoadRows);
-        /// What the sender's requests to some backends came to.
+        /// The sender's circuit breaker state for some backends.
         54 = Circuits(CircuitRows);
         /// Usage and needs of a holder of permits.
         60 = PermitReport(PermitReport);
@@ -161,13 +161,13 @@ table! {
         65 = BandwidthReport(BandwidthReport);
         /// A node's shares of shared bandwidth.
         66 = BandwidthShares(BandwidthShares);
-        /// Digest of the sender's secrets of session tickets.
+        /// Digest of the sender's session ticket secrets.
         70 = TicketsDigest(TicketsDigest);
-        /// A secret of session tickets.
+        /// A session ticket secret.
         71 = Ticket(TicketRow);
-        /// A question for the recipient's node.
+        /// The request of a call to the recipient.
         90 = Question(Question, checked);
-        /// A piece of the answer.
+        /// One part of the response to a call.
         91 = AnswerPart(AnswerPart);
     }
 }
@@ -227,7 +227,7 @@ impl Record {
         out[length_at..length_at + 2].copy_from_slice(&length.to_be_bytes());
     }
 
-    /// The record alone.
+    /// Encodes the record into a new buffer.
     pub fn bytes(&self) -> Vec<u8> {
         let mut out = Vec::new();
         self.put(&mut out);
@@ -235,7 +235,7 @@ impl Record {
     }
 }
 
-/// All records of a payload whose type is known.
+/// Decodes the records in a payload, skipping unknown types.
 pub fn records(mut payload: &[u8]) -> Result<Vec<Record>, Undecodable> {
     let mut all = Vec::new();
     while !payload.is_empty() {

@@ -1,9 +1,9 @@
-//! Sealing: AES-256-GCM under a key that one boot of one node has to itself.
+//! Datagram encryption: AES-256-GCM with a key that is unique to one boot of one node.
 //!
-//! The key is HKDF-SHA256(cluster key, purpose ‖ node id ‖ boot id ‖ label), so that the sender's
-//! running number can be the nonce: a boot id is fresh random at every start, and a number is used
-//! once. The associated data are the head, the recipient's node id (0: anyone) and the cluster's
-//! label; so a datagram for one node does not open at another.
+//! The key is HKDF-SHA256(cluster key, purpose ‖ node id ‖ boot id ‖ label). The sender's sequence
+//! number can therefore serve as the nonce: the boot ID is random for every start, and each number
+//! is used once. The associated data consists of the header, the recipient's node ID (0 for any
+//! node) and the cluster label, so no other node accepts a datagram addressed to one node.
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::hkdf::Prk;
@@ -13,12 +13,12 @@ use super::{Kind, OVERHEAD};
 use crate::base::{Actor, NodeId};
 use crate::cluster::transport::keyring::{Key, KeyId};
 
-/// Purpose of the derived keys: keys for different purposes have nothing in common.
+/// HKDF purpose string. It makes these keys independent of keys derived for other purposes.
 const DATAGRAMS: &[u8] = b"tidegate datagram 1";
-/// The greatest number that fits the head.
+/// The largest sequence number that fits the header.
 const LAST: u64 = (1 << 48) - 1;
 
-/// The seal of one boot's datagrams: makes them, or opens them.
+/// Encrypts or decrypts the datagrams sent by one boot.
 #[derive(Debug)]
 pub struct Seal {
     id: KeyId,
@@ -27,22 +27,22 @@ pub struct Seal {
     key: LessSafeKey,
 }
 
-/// Everything that a datagram is sealed with beside its content.
+/// The inputs to encryption other than the content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AssociatedData {
     /// Kind of its payload.
     pub kind: Kind,
-    /// The recipient; `None`: any node at the address it is sent to.
+    /// The recipient, or `None` for any node at the destination address.
     pub to: Option<NodeId>,
-    /// The sender's running number; never used twice.
+    /// The sender's sequence number. It must never be reused.
     pub counter: u64,
-    /// The recipient's nonce, sent back.
+    /// The recipient's challenge nonce, if the datagram echoes it.
     pub answer: Option<u64>,
 }
 
 impl Seal {
-    /// The seal of `sender` in the cluster called `label`, under the cluster's `key` whose root is
-    /// `root`.
+    /// Derives the cipher for `sender` in the cluster named `label`. `root` must be the HKDF root
+    /// of the cluster key `key`.
     pub fn new(key: &Key, root: &Prk, label: &str, sender: Actor) -> Self {
         let node = sender.node.0.to_be_bytes();
         let boot = sender.boot.bits().to_be_bytes();
@@ -50,13 +50,13 @@ impl Seal {
         Seal { id: key.id, sender, label: label.as_bytes().into(), key: derive(root, &info) }
     }
 
-    /// Id of the cluster's key that it is derived from.
+    /// Returns the ID of the cluster key from which the cipher is derived.
     pub fn id(&self) -> KeyId {
         self.id
     }
 
-    /// A datagram; `None` when the sender has used up its numbers (2^48: at 10 000 a second, after
-    /// 900 years).
+    /// Builds an encrypted datagram. Returns `None` once the 2^48 sequence numbers are exhausted,
+    /// which takes about 900 years at 10,000 datagrams per second.
     pub fn datagram(&self, data: AssociatedData, content: &[u8]) -> Option<Vec<u8>> {
         if data.counter > LAST {
             return None;
@@ -84,8 +84,8 @@ impl Seal {
         Some(bytes)
     }
 
-    /// The content of a datagram whose head is `head`, received by `own`; `None` when it is not
-    /// authentic.
+    /// Decrypts a datagram with header `head` that node `own` received. Returns `None` if
+    /// authentication fails.
     pub fn open(&self, head: &Head, own: NodeId, bytes: &[u8]) -> Option<Vec<u8>> {
         let to = if head.anyone() { None } else { Some(own) };
         let (clear, sealed) = bytes.split_at_checked(HEAD)?;
@@ -98,19 +98,20 @@ impl Seal {
     }
 
     fn aad(&self, head: &[u8], to: Option<NodeId>) -> Vec<u8> {
-        // Node id 0 stands for anyone; no node has it. The label is last, so nothing is ambiguous.
+        // Node ID 0 is never assigned and means any recipient. The variable-length label comes
+        // last, so the encoding is unambiguous.
         let to = to.map_or(0, |node| node.0).to_be_bytes();
         [head, &to, &self.label].concat()
     }
 }
 
-/// An AES-256 key that is `root`'s for `info`.
+/// Derives an AES-256 key from `root` and `info`.
 pub(crate) fn derive(root: &Prk, info: &[&[u8]]) -> LessSafeKey {
     let key = root.expand(info, &AES_256_GCM).expect("HKDF gives up to 8160 bytes");
     LessSafeKey::new(UnboundKey::from(key))
 }
 
-/// The nonce of a number.
+/// Builds the AES-GCM nonce for a sequence number.
 pub(crate) fn nonce(counter: u64) -> Nonce {
     let mut bytes = [0; NONCE_LEN];
     bytes[NONCE_LEN - 8..].copy_from_slice(&counter.to_be_bytes());

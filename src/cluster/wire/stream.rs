@@ -1,4 +1,4 @@
-//! A stream of records between two nodes, over TCP: push/pull.
+//! The TCP record stream that two nodes use for push/pull.
 //!
 //! ```text
 //!   caller ── hello ──▶ called     | head 24 | nonce 16 |
@@ -6,11 +6,11 @@
 //!   frames, both ways              | length 2 | more 1, records … | tag 16 |
 //! ```
 //!
-//! The head is a datagram's. Each direction has an AES-256-GCM key of its own, HKDF-SHA256(cluster
-//! key, purpose ‖ direction ‖ both hellos ‖ label), and numbers its frames from 0: so nothing of
-//! one stream opens in another, at another node, or a second time, and both ends know from the
-//! first frame on that the other holds the key and lives now. `more` is 0 in the last frame of a
-//! turn: a stream that was cut short does not look like one that ended.
+//! The header is the same as in a datagram. Each direction has its own AES-256-GCM key,
+//! HKDF-SHA256(cluster key, purpose ‖ direction ‖ both hellos ‖ label), and numbers its frames from
+//! zero. A frame therefore cannot be replayed in the same stream, in another stream or to another
+//! node. The first frame proves that the peer has the key and is running now. `more` is 0 in the
+//! last frame of a turn, so that truncation can be detected.
 //!
 //! In plaintext the tag is the label's hash and a checksum, as in datagrams.
 
@@ -23,31 +23,31 @@ use super::seal::{derive, nonce};
 use super::{Kind, Reason, TAG};
 use crate::base::Actor;
 
-/// Purpose of the derived keys.
+/// HKDF purpose string for stream keys.
 const STREAMS: &[u8] = b"tidegate stream 1";
 const NONCE: usize = 16;
 const LENGTH: usize = 2;
-/// Bytes of a hello.
+/// Size of a hello in bytes.
 pub const HELLO: usize = HEAD + NONCE;
-/// Bytes of a frame beside its records.
+/// Per-frame overhead in bytes.
 pub const FRAME: usize = LENGTH + 1 + TAG;
-/// Records in one frame at most, bytes.
+/// Maximum size of the records in one frame, in bytes.
 pub const MOST_RECORDS: usize = 16 << 10;
 const MOST_FRAME: usize = 1 + MOST_RECORDS + TAG;
 
 /// The first message of each end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StreamHello {
-    /// Which key of the cluster seals the stream; 0 is plaintext.
+    /// ID of the cluster key that encrypts the stream, or 0 for plaintext.
     pub key: u8,
-    /// The alleged sender, which its first frame proves.
+    /// The claimed sender. Its first frame authenticates it.
     pub actor: Actor,
-    /// Fresh random.
+    /// A random value, new for every stream.
     pub nonce: [u8; NONCE],
 }
 
 impl StreamHello {
-    /// Its encoding.
+    /// Encodes the hello.
     pub fn bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(HELLO);
         let kind = Kind::PushPull as u8;
@@ -56,12 +56,12 @@ impl StreamHello {
         bytes
     }
 
-    /// The hello that `bytes` begin with; `None` while it is not whole.
+    /// Decodes the hello at the start of `bytes`. Returns `None` if it is incomplete.
     ///
     /// # Errors
-    /// It is not valid.
+    /// The hello is invalid.
     pub fn read(bytes: &[u8]) -> Result<Option<StreamHello>, Reason> {
-        // Bytes that cannot become a hello are refused at once.
+        // Reject a wrong version without waiting for the rest of the hello.
         if bytes.first().is_some_and(|version| *version != super::VERSION) {
             return Err(Reason::BadVersion);
         }
@@ -83,15 +83,15 @@ pub struct StreamHalf {
     frames: u64,
 }
 
-/// What the tags of frames are made with.
+/// The key or salt used to compute frame tags.
 #[derive(Debug)]
 enum TagKey {
     Sealed(LessSafeKey),
     Plain { label: u64, salt: u64 },
 }
 
-/// The caller's half, and that of the called. `root` is the root of the key that the hellos name,
-/// or none for plaintext.
+/// Returns the initiator's half and the responder's half. `root` is the HKDF root of the key named
+/// in the hellos, or `None` for plaintext.
 pub fn stream_halves(
     root: Option<&Prk>,
     label: &str,
@@ -119,9 +119,9 @@ pub fn stream_halves(
 /// The content of a frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame {
-    /// Whether the turn goes on.
+    /// Whether more frames follow in this turn.
     pub more: bool,
-    /// Records.
+    /// The encoded records.
     pub records: Vec<u8>,
 }
 
@@ -140,7 +140,7 @@ impl StreamHalf {
             TagKey::Sealed(key) => {
                 let content = &mut out[begin..];
                 let sealed = key.seal_in_place_separate_tag(nonce(number), Aad::empty(), content);
-                // Sealing some kilobytes cannot fail; were it to, the other end drops the stream.
+                // Encrypting a few KiB cannot fail. If it did, the peer would drop the stream.
                 out.extend_from_slice(sealed.as_ref().map_or(&[0; TAG], |tag| tag.as_ref()));
             }
             TagKey::Plain { label, salt } => {
@@ -151,10 +151,11 @@ impl StreamHalf {
         }
     }
 
-    /// The frame that `bytes` begin with and how many bytes it took; `None` while it is not whole.
+    /// Decodes the frame at the start of `bytes` and returns it with its encoded size. Returns
+    /// `None` if the frame is incomplete.
     ///
     /// # Errors
-    /// Its length is not valid, or its tag is wrong.
+    /// The frame's length or tag is invalid.
     pub fn take(&mut self, bytes: &[u8]) -> Result<Option<(Frame, usize)>, Reason> {
         let Some((length, rest)) = bytes.split_first_chunk::<LENGTH>() else { return Ok(None) };
         let length = usize::from(u16::from_be_bytes(*length));

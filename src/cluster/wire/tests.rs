@@ -36,7 +36,7 @@ fn a_sealed_datagram_keeps_its_bytes() {
     let bytes = seal.datagram(associated, b"payload").unwrap();
     assert_eq!(bytes.len(), OVERHEAD + 8 + 7);
     let hex = crate::base::hex(&bytes);
-    // The same bytes come from another implementation, of HKDF and AES-GCM as the module says.
+    // An independent implementation of HKDF and AES-GCM produces the same bytes.
     assert_eq!(
         hex,
         "0103030201020304050607080a0b0c0d0e0f00000000000561c49cef173673b0fc8b7cb9cda30e66d37aadd21cd5398e302c80a62bf26c"

@@ -1,9 +1,9 @@
-//! Text of peers: bounded, and fit to be shown.
+//! Validation of text received from peers.
 
-/// Most bytes of a name, a version or a digest that is accepted from a peer.
+/// Maximum size of a name, version or digest from a peer, in bytes.
 const MOST_TEXT: usize = 255;
 
-/// Whether a peer's text may stand in a log line or a terminal.
+/// Whether text from a peer is safe to write to a log or a terminal.
 pub(in crate::cluster) fn showable(text: &str) -> bool {
     text.len() <= MOST_TEXT && !text.chars().any(char::is_control)
 }

@@ -1,4 +1,4 @@
-//! The file of a ring: read whole, replaced whole, for its owner alone.
+//! The key file. It is read in full, replaced atomically, and readable only by its owner.
 
 use std::fs::{self, File};
 use std::io;
@@ -9,32 +9,32 @@ use super::{Keyring, RingError};
 use crate::base::file::{open, open_typed, read_text};
 use crate::base::whole_file::{self, Access};
 
-/// Longer than any ring can be.
+/// Read limit in bytes, larger than any valid keyring.
 const LONGEST: u64 = 64 << 10;
 
-/// Why a ring cannot be read from a file or written to it.
+/// An error in reading or writing a key file.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
-    /// Cannot be read.
+    /// The file cannot be read.
     #[error("key file {path} cannot be read: {error}", path = .0.display(), error = .1)]
     Read(PathBuf, io::Error),
-    /// Cannot be written.
+    /// The file cannot be written.
     #[error("key file {path} cannot be written: {error}", path = .0.display(), error = .1)]
     Write(PathBuf, io::Error),
-    /// It is there already.
+    /// The file already exists.
     #[error(
         "{path} already exists and was not overwritten; use `tidegate keys install` to \
          add a key to it",
         path = .0.display()
     )]
     Exists(PathBuf),
-    /// Is no ring.
+    /// The file is not a valid keyring.
     #[error("key file {path}: {error}", path = .0.display(), error = .1)]
     Ring(PathBuf, RingError),
 }
 
 impl FileError {
-    /// How to mend it, when it cannot be read.
+    /// Returns a hint for fixing a read error.
     pub fn remedy(&self) -> String {
         match self {
             FileError::Read(path, error) if error.kind() == io::ErrorKind::PermissionDenied => {
@@ -46,18 +46,18 @@ impl FileError {
     }
 }
 
-/// Reads the ring at `path`.
+/// Reads the keyring at `path`.
 ///
 /// # Errors
-/// The file cannot be read, or is no ring.
+/// The file cannot be read, or is not a valid keyring.
 pub fn read(path: &Path) -> Result<Keyring, FileError> {
     read_by(path, open)
 }
 
-/// Reads the ring at a path that was typed: a pipe as well, as the shell hands it over.
+/// Reads the keyring at a path given on the command line, which may be a pipe.
 ///
 /// # Errors
-/// As [`read`].
+/// The same as for [`read`].
 pub fn read_typed(path: &Path) -> Result<Keyring, FileError> {
     read_by(path, open_typed)
 }
@@ -68,8 +68,8 @@ fn read_by(path: &Path, open: fn(&Path) -> io::Result<File>) -> Result<Keyring, 
     Keyring::parse(&text).map_err(|error| FileError::Ring(path.to_owned(), error))
 }
 
-/// Whether others than the file's owner may read it. A file of root's may be for its group as well: so a service is
-/// handed its keys, as Kubernetes mounts them.
+/// Whether users other than the owner can access the file. A file owned by root may be
+/// group-readable, because that is how Kubernetes mounts secrets for a service.
 pub fn open_to_others(path: &Path) -> bool {
     fs::metadata(path).is_ok_and(|meta| is_exposed(meta.permissions().mode(), meta.uid()))
 }
@@ -79,10 +79,10 @@ fn is_exposed(mode: u32, owner: u32) -> bool {
     mode & 0o077 & !shared != 0
 }
 
-/// Writes a file that must not be there yet.
+/// Creates a new key file.
 ///
 /// # Errors
-/// It is there, or cannot be written.
+/// The file already exists or cannot be written.
 pub fn create(path: &Path, ring: &Keyring) -> Result<(), FileError> {
     let written = whole_file::create(path, ring.text().as_bytes(), Access::PRIVATE);
     written.map_err(|error| match error.kind() {
@@ -91,15 +91,16 @@ pub fn create(path: &Path, ring: &Keyring) -> Result<(), FileError> {
     })
 }
 
-/// Replaces the file at `path`: a reader sees the old ring or the new one, also after a power cut.
+/// Replaces the file at `path` atomically. A reader sees either the old or the new keyring, even
+/// after a power failure.
 ///
 /// # Errors
-/// Cannot be written; then the old file is as it was.
+/// The file cannot be written. The old file is then unchanged.
 pub fn replace(path: &Path, ring: &Keyring) -> Result<(), FileError> {
     let failed = |error| FileError::Write(path.to_owned(), error);
-    // Behind a symbolic link the file itself is replaced, and the link stays.
+    // Replace the target of a symbolic link, and keep the link.
     let path = fs::canonicalize(path).map_err(failed)?;
-    // Nodes often run as another user than the one that changes the keys.
+    // Preserve the owner, because the node often runs as a different user than this command.
     let owner = fs::metadata(&path).map(|old| (old.uid(), old.gid())).map_err(failed)?;
     let access = Access { owner: Some(owner), ..Access::PRIVATE };
     let replaced = whole_file::replace(&path, ring.text().as_bytes(), access)

@@ -39,7 +39,7 @@ impl Pair {
         Pair { now: now(), rng: StdRng::seed_from_u64(1), a: sessions(1), b: sessions(2) }
     }
 
-    /// `b` knows `a`.
+    /// Returns a pair in which `b` has accepted `a`.
     fn established() -> Pair {
         let mut pair = Pair::new();
         let nonce = pair.b.challenge(pair.now, actor(1, 1), &mut pair.rng);
@@ -52,7 +52,7 @@ impl Pair {
         self.a.seal(Kind::Meta, Some(actor(2, 1)), content).unwrap()
     }
 
-    /// `b` receives.
+    /// Delivers a datagram to `b`.
     fn receive(&mut self, bytes: &[u8]) -> Result<OpenedDatagram, Reason> {
         receive(&mut self.b, self.now, bytes)
     }
@@ -130,7 +130,7 @@ fn a_restarted_receiver_knows_no_boot_and_nothing_recorded_before_counts() {
     let received = pair.send(b"heard");
     pair.receive(&received).unwrap();
     let missed = pair.send(b"missed");
-    // The same node, with its id kept on disk.
+    // Restart the node. Its ID persists on disk.
     pair.b = PeerSessions::new(actor(2, 2), "default", ring(&[1]));
     for recorded in [received, missed] {
         assert_eq!(pair.receive(&recorded).unwrap().status, SenderStatus::Unknown);
@@ -159,7 +159,7 @@ fn only_the_recipient_with_the_same_key_and_label_opens() {
 fn a_forged_sender_changes_nothing_for_the_true_one() {
     let mut pair = Pair::established();
     let mut forged = pair.send(b"hello");
-    // A number far ahead would close the window, were it accepted.
+    // If accepted, a far higher sequence number would move the window past valid datagrams.
     forged[18] = 0xff;
     assert_eq!(pair.receive(&forged), Err(Reason::BadSeal));
     let sent = pair.send(b"hello");
@@ -240,7 +240,7 @@ proptest! {
     fn no_bytes_panic_and_none_are_accepted(bytes in vec(any::<u8>(), 0..1300)) {
         let mut pair = Pair::established();
         let _ = pair.receive(&bytes);
-        // The same behind a valid head.
+        // Repeat with the same bytes after a valid header.
         let mut behind = pair.send(b"")[..24].to_vec();
         behind.extend_from_slice(&bytes);
         prop_assert!(pair.receive(&behind).is_err());

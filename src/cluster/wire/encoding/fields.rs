@@ -1,9 +1,9 @@
-//! bincode, except that a struct may end before its last fields. bincode takes that for an error;
-//! serde has a way to express it, a sequence that is over. It then takes a field's
-//! `#[serde(default)]`, and refuses a field that has none.
+//! A bincode wrapper that allows a struct to omit its trailing fields. bincode treats missing
+//! fields as an error. This wrapper reports the end of the sequence instead, so serde uses each
+//! missing field's `#[serde(default)]` and rejects the record if a field has no default.
 //!
-//! That holds for the struct that a record is, and for one that it ends in. What is inside of a
-//! list, an option or an enum is followed by something else, and is as long as it is.
+//! This applies to the record's struct and to a struct in its last field. Values inside a list, an
+//! option or an enum may be followed by other data, so they must be complete.
 
 use std::cell::Cell;
 use std::fmt;
@@ -14,7 +14,7 @@ use bincode::error::DecodeError;
 use bincode::serde::OwnedSerdeDecoder;
 use serde::de::{DeserializeOwned, DeserializeSeed, Deserializer, SeqAccess, Visitor};
 
-/// Everything but structs is read as bincode reads it.
+/// Forwards all types except structs to bincode unchanged.
 macro_rules! as_it_is {
     ($($method:ident($($name:ident: $type:ty),*))+) => {
         $(fn $method<V: Visitor<'de>>(self, $($name: $type,)* visitor: V) -> Result<V::Value, D::Error> {
@@ -23,7 +23,7 @@ macro_rules! as_it_is {
     };
 }
 
-/// The value at the head of `bytes`.
+/// Decodes the value at the start of `bytes`.
 pub(super) fn decode<T: DeserializeOwned>(
     bytes: &[u8],
     config: impl Config,
@@ -33,7 +33,7 @@ pub(super) fn decode<T: DeserializeOwned>(
     T::deserialize(Ending { inner: decoder.as_deserializer(), rest: &rest })
 }
 
-/// What is not read yet, for bincode to read and for us to see.
+/// The unread input. It is shared so that the wrapper can see when bincode has consumed all of it.
 struct Rest<'a>(&'a Cell<&'a [u8]>);
 
 impl Reader for Rest<'_> {
@@ -56,7 +56,7 @@ impl Reader for Rest<'_> {
     }
 }
 
-/// A deserializer, a visitor, a sequence or a seed, and what is not read yet.
+/// Wraps a deserializer, visitor, sequence or seed together with the unread input.
 struct Ending<'a, T> {
     inner: T,
     rest: &'a Cell<&'a [u8]>,

@@ -1,26 +1,25 @@
-//! Records of calls: a question for the recipient's node, and pieces of its answer.
+//! Records for calls between nodes: a request and the parts of its response.
 
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::wire::encoding::Undecodable;
 
-/// Longest question, bytes.
+/// Maximum request size in bytes.
 pub const MOST_QUESTION: usize = 4 << 10;
-/// Longest piece of an answer, bytes: two fit into a frame.
+/// Maximum size of one response part in bytes. Two parts fit in a frame.
 pub const MOST_PIECE: usize = 7 << 10;
 
-/// What a node is asked. The cluster does not interpret it.
+/// A request to a node. It is opaque to the cluster layer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Question {
     /// At most [`MOST_QUESTION`] bytes.
     pub question: Vec<u8>,
 }
 
-/// A piece of an answer; they come in order, at least one.
+/// One part of a response. A response has at least one part, and the parts arrive in order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AnswerPart {
-    /// 0 for an answer, else why there is none: a number, so that a later version may have more of
-    /// them.
+    /// An error code, or 0 on success. It is an integer so that later versions can add codes.
     pub refusal: u8,
     /// At most [`MOST_PIECE`] bytes.
     pub piece: Vec<u8>,

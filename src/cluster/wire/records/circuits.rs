@@ -1,15 +1,15 @@
-//! The record of circuit breakers.
+//! The circuit breaker record.
 
 use serde::{Deserialize, Serialize};
 
-/// What the sender's requests to some backends came to, each a register of its own.
+/// The sender's circuit breaker state for some backends. Each row is an independent register.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CircuitRows {
-    /// Grows with every round of them.
+    /// Sequence number, incremented every round.
     pub seq: u64,
-    /// Milliseconds to the next round at the latest, as long as a circuit is open somewhere.
+    /// Maximum milliseconds until the next round, while a circuit is open on any node.
     pub interval: u32,
-    /// By backend.
+    /// One row per backend.
     pub rows: Vec<CircuitRow>,
 }
 
@@ -18,10 +18,11 @@ pub struct CircuitRows {
 pub struct CircuitRow {
     /// The backend's id.
     pub backend: u64,
-    /// Whether the sender has sent requests there lately.
+    /// Whether the sender has recently sent requests to the backend.
     pub uses: bool,
-    /// Milliseconds since they failed, when this was sent, and one more; 0: not since they went well.
+    /// One plus the milliseconds since requests failed, at send time. It is 0 if they have not
+    /// failed since they last succeeded.
     pub failed: u32,
-    /// Milliseconds since a probe went well, and one more; 0: none did, or long ago.
+    /// One plus the milliseconds since a probe succeeded, or 0 if none succeeded recently.
     pub cured: u32,
 }

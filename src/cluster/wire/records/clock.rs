@@ -1,4 +1,4 @@
-//! The record about clocks that differ.
+//! The record that reports clock skew.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,12 +6,12 @@ use crate::base::Actor;
 use crate::cluster::wire::encoding::Undecodable;
 use crate::cluster::wire::text::showable;
 
-/// Refusal of a node whose clock and the sender's are more than a day apart.
+/// Rejects a node whose clock differs from the sender's by more than a day.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OtherTime {
-    /// The refused boot.
+    /// The rejected boot.
     pub to: Actor,
-    /// The sender's time, milliseconds since 1970.
+    /// The sender's Unix time in milliseconds.
     pub unix_ms: u64,
     /// The sender's name.
     pub by: String,

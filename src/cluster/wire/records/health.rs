@@ -1,13 +1,13 @@
-//! Records of verdicts on backends. Tag 8 was rows without details; it is not used again.
+//! Backend health records. Type 8 carried rows without details and must not be reused.
 
 use serde::{Deserialize, Serialize};
 
 /// Digest of the sender's verdicts, sent on change and every report interval.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HealthDigest {
-    /// Grows with every change.
+    /// Incremented on every change.
     pub version: u64,
-    /// Milliseconds to the next digest at the latest.
+    /// Maximum milliseconds until the next digest.
     pub interval: u32,
 }
 
@@ -16,27 +16,27 @@ pub struct HealthDigest {
 pub struct HealthPart {
     /// The version.
     pub version: u64,
-    /// Which part, from 0.
+    /// Zero-based index of this part.
     pub part: u16,
-    /// Of how many.
+    /// Total number of parts.
     pub parts: u16,
-    /// By backend.
+    /// One row per backend.
     pub rows: Vec<HealthRow>,
 }
 
-/// One backend's register, its observer being the datagram's sender.
+/// The sender's verdict on one backend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HealthRow {
     /// The backend's id.
     pub backend: u64,
-    /// Whether it is down.
+    /// Whether the backend is down.
     pub down: bool,
-    /// Grows with every change of the verdict.
+    /// Increases whenever the verdict changes.
     pub seq: u64,
-    /// Seconds that the verdict has stood, when this was sent.
+    /// Age of the verdict in seconds, at send time.
     pub age: u32,
-    /// Results in a row that agree with it.
+    /// Number of consecutive check results that agree with the verdict.
     pub streak: u32,
-    /// Microseconds of a good check; 0: there was none.
+    /// Latency of a successful check in microseconds, or 0 if there was none.
     pub latency: u32,
 }

@@ -2,13 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Connections of the sender to some backends, each a register of its own.
+/// The sender's connection counts for some backends. Each row is an independent register.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoadRows {
-    /// Grows with every round of them.
+    /// Sequence number, incremented every round.
     pub seq: u64,
-    /// Milliseconds to the next round at the latest, as long as there are connections.
+    /// Maximum milliseconds until the next round, while any connection is open.
     pub interval: u32,
-    /// Backend's id and connections.
+    /// For each backend: its ID and its connection count.
     pub rows: Vec<(u64, u32)>,
 }

@@ -1,4 +1,4 @@
-//! Records of members: joining, descriptions of nodes, and views of the members.
+//! Membership records: joins, node metadata and membership views.
 
 use std::net::SocketAddr;
 
@@ -11,60 +11,60 @@ use crate::cluster::wire::encoding::Undecodable;
 use crate::cluster::wire::overrides::OverridesDigest;
 use crate::cluster::wire::text::showable;
 
-/// Request to become a member. Without a right nonce it gets a challenge, sent to the address that
-/// it claims: so an address is accepted only when its holder answers there.
+/// A request to become a member. A request without a valid nonce triggers a challenge to the
+/// claimed address, so an address is accepted only if the node responds from there.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Join {
     /// The joiner's identity.
     pub identity: Identity,
-    /// From the challenge; 0 at first.
+    /// The nonce from the challenge, or 0 in the first request.
     pub nonce: u64,
-    /// Its description.
+    /// The joiner's metadata.
     pub meta: Meta,
 }
 
-/// The answer to a join without a right nonce.
+/// The response to a join request without a valid nonce.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Challenge {
     /// The joiner.
     pub to: Actor,
-    /// The address that it claims: a node with another address ignores the challenge.
+    /// The address that the joiner claims. A node with a different address ignores the challenge.
     pub claimed: SocketAddr,
-    /// The address that the join came from: not always the claimed one.
+    /// The source address of the join request, which may differ from the claimed address.
     pub asked_from: SocketAddr,
-    /// Its name.
+    /// The joiner's name.
     pub name: String,
-    /// To be sent back.
+    /// The nonce that the joiner must echo.
     pub nonce: u64,
-    /// The highest generation known for the claimed address; a lower one loses.
+    /// The highest generation known for the claimed address. It supersedes any lower generation.
     pub highest: u64,
 }
 
-/// Refusal of a node whose claimed address is another one's.
+/// Rejects a node that claims another node's address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refused {
-    /// The refused boot.
+    /// The rejected boot.
     pub to: Actor,
     /// The name of the node that holds the claimed address.
     pub holder: String,
 }
 
-/// Description of a node: a register of a single writer.
+/// A node's metadata. Only that node writes it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Meta {
     /// The writer.
     pub actor: Actor,
-    /// Grows with every change.
+    /// Incremented on every change.
     pub seq: u64,
     /// Node name.
     pub name: String,
     /// Digest of its configuration.
     pub digest: String,
-    /// Version of the program.
+    /// Version of the binary.
     pub version: String,
-    /// Ids of its keys, the one that seals first; none in plaintext.
+    /// IDs of the node's keys, primary key first. Empty if gossip is in plaintext.
     pub keys: Vec<u8>,
-    /// Address of its push/pull listener, over TCP.
+    /// Address of the node's TCP push/pull listener.
     pub sync: Option<SocketAddr>,
 }
 
@@ -75,40 +75,40 @@ pub struct Leaving {
     pub actor: Actor,
 }
 
-/// Digest of a view of the members: equal views have equal digests.
+/// Digest of a membership view. Equal views have equal digests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ViewDigest {
     /// Active members, the sender included.
     pub count: u32,
-    /// Of all their actors and generations, in any order.
+    /// Order-independent hash of the members' actors and generations.
     pub hash: u64,
-    /// Whether it answers a digest: a recipient with another view then sends its own, but no
-    /// further digest.
+    /// Whether this is a reply to a digest. If so, a recipient with a different view sends that
+    /// view but no further digest.
     pub answer: bool,
 }
 
 /// Active members, as many as fit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ViewPart {
-    /// As foca knows them.
+    /// The members in foca's representation.
     pub members: Vec<foca::Member<Identity>>,
 }
 
-/// Digest of a node's state, which begins a push/pull: equal states need not be sent.
+/// Digest of a node's state. It starts a push/pull exchange, so that equal state is not sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateDigest {
     /// Active members.
     pub view: ViewDigest,
-    /// Sum over their descriptions, in any order.
+    /// Order-independent hash of the members' metadata.
     pub metas: u64,
     /// Overrides.
     pub overrides: OverridesDigest,
 }
 
-/// Digest of the members that a node knows to be gone: who knows the same ones need not be told.
+/// Digest of the members that a node knows to be gone. They are not sent if the digests match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GoneDigest {
-    /// Sum over them, in any order.
+    /// Order-independent hash of the members that are gone.
     pub sum: u64,
     /// The same sum over the forgotten members; `None` from a version that keeps none.
     /// Only the last field may be omitted, because fields are identified by position.
@@ -116,16 +116,16 @@ pub struct GoneDigest {
     pub forgotten: Option<u64>,
 }
 
-/// A member that is gone, as others remember it.
+/// A member that is gone, as its peers remember it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gone {
-    /// As it was last known.
+    /// The member's last known identity.
     pub identity: Identity,
-    /// It had announced that it leaves.
+    /// Whether the member announced that it was leaving.
     pub left: bool,
-    /// For how long it is gone, milliseconds.
+    /// Milliseconds since the member left or failed.
     pub ago_ms: u64,
-    /// Its description.
+    /// The member's metadata.
     pub meta: Meta,
     /// Whether this is the tombstone of a member that an operator forgot.
     /// Only the last field may be omitted, because fields are identified by position.

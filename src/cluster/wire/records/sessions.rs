@@ -4,20 +4,21 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::{Actor, BootId};
 
-/// Challenge of an unknown boot, which proves that it lives by sealing the nonce back.
+/// A challenge to an unknown boot, which proves that it is running by returning the nonce
+/// encrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionChallenge {
-    /// To be sent back.
+    /// The nonce to echo.
     pub nonce: u64,
-    /// The challenged boot; another boot of its node does not answer for it.
+    /// The challenged boot. Other boots of the same node do not respond.
     pub of: BootId,
 }
 
-/// Two boots of one node live: its state directory was copied.
+/// Notice that two running boots have the same node ID, because a state directory was copied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DuplicateId {
-    /// One of the two.
+    /// The first boot.
     pub one: Actor,
-    /// The other one.
+    /// The second boot.
     pub other: Actor,
 }

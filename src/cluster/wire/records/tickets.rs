@@ -1,4 +1,4 @@
-//! Records of session tickets' secrets. They are sent sealed, or not at all.
+//! Records for session ticket secrets. They are only sent encrypted.
 
 use std::fmt;
 
@@ -12,24 +12,24 @@ use crate::net::tls::TicketSecret;
 pub struct TicketsDigest {
     /// The sender's current epoch.
     pub epoch: u64,
-    /// Of the epoch before, of this one, and of the next; 0: there are none.
+    /// Sums for the previous, current and next epoch. An epoch without secrets has the sum 0.
     pub sums: [u64; 3],
-    /// Whether it answers a digest: a recipient with other sums then sends its secrets, but no
-    /// further digest.
+    /// Whether this is a reply to a digest. If so, a recipient with different sums sends its
+    /// secrets but no further digest.
     pub answer: bool,
 }
 
-/// A secret. Its name is not sent: it is derived from the two fields.
+/// A secret. Its ID is not sent, because it is derived from the two fields.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TicketRow {
-    /// The epoch in which it seals.
+    /// The epoch in which the secret encrypts tickets.
     pub epoch: u64,
     /// The secret itself.
     pub secret: [u8; 32],
 }
 
 impl TicketsDigest {
-    /// The sum of an epoch; `None`: the digest does not cover it.
+    /// Returns the sum for `epoch`, or `None` if the digest does not cover it.
     pub fn sum(&self, epoch: u64) -> Option<u64> {
         let at = epoch.checked_add(1)?.checked_sub(self.epoch)?;
         self.sums.get(usize::try_from(at).ok()?).copied()

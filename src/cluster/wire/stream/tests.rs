@@ -28,7 +28,7 @@ fn frame(half: &mut StreamHalf, more: bool, records: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Released versions read them: docs/internals/wire.md tells what may be added.
+/// Released versions read these bytes. See `docs/internals/wire.md` for the allowed additions.
 #[test]
 fn a_stream_keeps_its_bytes() {
     assert_eq!(
@@ -40,7 +40,7 @@ fn a_stream_keeps_its_bytes() {
         "0018017265636f726473c4667947be8a476691621426b3221756"
     );
     let mut half = sealed();
-    // The same bytes come from another implementation of HKDF and AES-GCM.
+    // An independent implementation of HKDF and AES-GCM produces the same bytes.
     assert_eq!(
         hex(&frame(&mut half[0], true, b"records")),
         "00184fc9bf9282b71173a0a969e0d24c46894e2344c4c8333c91"
@@ -141,7 +141,7 @@ proptest! {
             let mut bytes = frame(&mut out, true, &records);
             let at = at.index(bytes.len());
             bytes[at] ^= 1 << bit;
-            // A greater length is waited for, in vain.
+            // If the length was increased, the reader waits for more bytes instead of failing.
             prop_assert!(!matches!(receiving.take(&bytes), Ok(Some(_))));
         }
     }
