@@ -1,10 +1,10 @@
-//! Bandwidth of a key, split over the nodes that use it by what they move: max-min fair (Bertsekas,
-//! Gallager, *Data Networks*, 6.5.2). A node that moves little gets that and some to grow; nodes
-//! that would move more share the rest evenly.
+//! Max-min fair allocation of a key's bandwidth among the nodes that use it (Bertsekas and
+//! Gallager, *Data Networks*, 6.5.2). A node with low demand gets its current throughput plus
+//! headroom. Nodes that need more share the remainder equally.
 //!
-//! No node is given what another one still has: that one gets less first, when it reports next. So
-//! the parts of all nodes are never more than the rate, but for the small part that each gets to
-//! begin with.
+//! Bandwidth is reassigned only after its current holder has received a smaller share in response
+//! to its next report. The shares therefore never sum to more than the rate, except for the small
+//! minimum share that every node gets.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -12,20 +12,21 @@ use std::time::{Duration, Instant};
 use crate::base::Actor;
 use crate::traffic::{BandwidthDemand, CapKey};
 
-/// Nodes report this often.
+/// Interval between a node's reports.
 pub(super) const REPORT_INTERVAL: Duration = Duration::from_millis(100);
-/// A node that does not report has no part any more after this.
+/// A node loses its share after this long without a report.
 const GONE: Duration = Duration::from_millis(500);
-/// So long after the first report a new owner gives even shares only: others have not reported yet.
+/// For this long after a key's first report, a new owner caps each share at an equal share, because
+/// other nodes may not have reported yet.
 const BEGIN: Duration = Duration::from_millis(250);
-/// A node that is not hungry gets what it moves, and this much more.
+/// Headroom factor applied to the throughput of a node that does not need more.
 const GROWTH: f64 = 1.3;
-/// The least part, as a part of the even share.
+/// The minimum share is `1 / LEAST` of an equal share.
 const LEAST: u64 = 8;
-/// Most keys that are split at once; of more, nodes keep their even shares.
+/// Maximum number of keys under max-min allocation. Beyond it, nodes keep their equal shares.
 const MOST: usize = 1 << 17;
 
-/// All keys that this node splits.
+/// The allocations of all keys for which this node assigns shares.
 #[derive(Debug, Default)]
 pub(super) struct MaxMinShares(HashMap<CapKey, Split>);
 
@@ -45,7 +46,8 @@ struct HolderPart {
 }
 
 impl MaxMinShares {
-    /// `holder` reports what it moves; its part of the rate, in bytes per second. `nodes` share.
+    /// Records the demand of `holder`, and returns its share in bytes per second. `nodes` is the
+    /// number of nodes that share the rate.
     pub(super) fn report(
         &mut self,
         now: Instant,
@@ -76,7 +78,7 @@ impl MaxMinShares {
         (part.moved, part.hungry, part.reported_at) = (demand.moved, demand.hungry, now);
         let fair = split.fair(at, demand.rate);
         let others = split.parts.iter().enumerate().filter(|(i, _)| *i != at).map(|(_, p)| p.sent);
-        // Peers may report any rate.
+        // Saturate, because peers may report any rate.
         let others = others.fold(0, u64::saturating_add);
         let begins = nodes > 1 && now.saturating_duration_since(split.began) < BEGIN;
         let most = if begins { even } else { demand.rate };
@@ -86,7 +88,7 @@ impl MaxMinShares {
         Some(share)
     }
 
-    /// Forgets keys without reports.
+    /// Removes keys that have no recent reports.
     pub(super) fn expire(&mut self, now: Instant) {
         self.0.retain(|_, split| {
             split.parts.retain(|part| now.saturating_duration_since(part.reported_at) < GONE);
@@ -94,15 +96,15 @@ impl MaxMinShares {
         });
     }
 
-    /// Keys.
+    /// Returns the number of keys.
     pub(super) fn len(&self) -> usize {
         self.0.len()
     }
 }
 
 impl Split {
-    /// The part of `wanted`: water is poured until each has what it wants or all is spent; what is
-    /// left when no node is hungry goes to all alike.
+    /// Returns the share of the holder at index `wanted`, by water-filling until every demand is
+    /// met or the rate is exhausted. Any remainder is divided equally.
     fn fair(&self, wanted: usize, rate: u64) -> u64 {
         let want = |part: &HolderPart| match part.hungry {
             true => f64::INFINITY,
@@ -136,7 +138,7 @@ mod tests {
         Actor { node: NodeId(id), boot: BootId::new(1) }
     }
 
-    /// Rounds of reports, each of (moved, hungry) by node; the last parts.
+    /// Runs rounds of reports with one `(moved, hungry)` pair per node. Returns the final shares.
     fn rounds(rounds: u32, demands: &[(u64, bool)]) -> Vec<u64> {
         let (mut splits, began) = (MaxMinShares::default(), time::now());
         let mut parts = vec![0; demands.len()];
@@ -177,7 +179,7 @@ mod tests {
         assert_eq!(sent(2, 510), RATE / 4 / LEAST);
         assert_eq!(sent(1, 600), RATE / 2);
         assert_eq!(sent(2, 610), RATE / 2);
-        // A node that reports no more leaves its part.
+        // A node that stops reporting releases its share.
         (7..12).for_each(|round| assert!(sent(2, round * 100) <= RATE));
         assert_eq!(sent(2, 1200), RATE);
     }

@@ -1,5 +1,5 @@
-//! Calls between nodes: one asks, its peers answer. What is asked is the node's own affair: the
-//! cluster carries bytes, over streams of push/pull ([`super::machine`] has the rules).
+//! Calls between nodes: one node sends a request, and its peers respond. The cluster layer treats
+//! both as opaque bytes and carries them over push/pull streams (see [`super::machine`]).
 //!
 //! ```text
 //!   Cluster::call_peers ─▶ agent ─▶ machine ══ stream ══▶ machine ─▶ agent ─▶ PeerQuestion ─▶ node
@@ -16,60 +16,60 @@ use crate::base::NodeName;
 
 pub use super::wire::records::MOST_QUESTION;
 
-/// Longest answer of one node, bytes.
+/// Maximum size of one node's response in bytes.
 pub const MOST_ANSWER: usize = 1 << 20;
-/// A peer that has not answered by then is not waited for.
+/// How long to wait for a peer's response.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Most peers that one call asks.
+/// Maximum number of peers that one call queries.
 pub const MOST_ASKED: usize = 128;
-/// Calls of this node under way; the others wait for their turn.
+/// Maximum concurrent outgoing calls. Further calls are queued.
 pub(super) const MOST_CALLS: usize = 4;
-/// Questions that wait for the node; it has no time for more.
+/// Maximum queued incoming requests. Further requests are rejected.
 const MOST_WAITING: usize = 16;
 
-/// Why a stream is over that the other end closed.
+/// The error text for a stream that the peer closed.
 pub(super) const CLOSED: &str = "connection closed by peer";
 
-/// What one peer answered.
+/// One peer's result for a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerAnswer {
     /// The peer.
     pub node: NodeName,
-    /// Its answer, or why there is none.
+    /// The peer's response, or the reason why there is none.
     pub answer: Result<Vec<u8>, NoAnswer>,
 }
 
-/// Why a peer gave no answer, in words that follow its name.
+/// Why a peer did not respond. The message is worded to follow the peer's name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoAnswer {
-    /// It has too much to answer, or ends.
+    /// The peer is overloaded or shutting down.
     #[error("is too busy to respond")]
     Busy,
-    /// Its answer is larger than [`MOST_ANSWER`].
+    /// The response is larger than [`MOST_ANSWER`].
     #[error("has a response larger than the {} MiB limit", MOST_ANSWER >> 20)]
     TooLarge,
-    /// Its version knows no calls, or not this question.
+    /// The peer's version does not support calls, or does not support this request.
     #[error("runs an older version that does not support this query")]
     Older,
-    /// Nothing came in time.
+    /// No response arrived in time.
     #[error("did not respond within {} s", ANSWER_TIMEOUT.as_secs())]
     TimedOut,
-    /// It was not asked: the call went to as many as it may.
+    /// The peer was not queried, because the call reached its maximum number of peers.
     #[error("was not queried: a query is limited to {} nodes", MOST_ASKED)]
     NotAsked,
-    /// The call failed on its way.
+    /// The call failed in transit.
     #[error("cannot be queried: {0}")]
     Failed(String),
 }
 
 impl NoAnswer {
-    /// Whether the peer was reached and ended the stream, as a node does that takes the caller for no
-    /// member.
+    /// Whether the peer was reached and closed the stream, as it does when it does not consider the
+    /// caller a member.
     pub fn turned_away(&self) -> bool {
         matches!(self, NoAnswer::Failed(why) if why == CLOSED)
     }
 
-    /// The number by which the peer says so itself; `None`: it cannot.
+    /// Returns the wire error code, or `None` for an error that a peer cannot send.
     pub(super) fn number(&self) -> Option<u8> {
         match self {
             NoAnswer::Busy => Some(1),
@@ -78,7 +78,7 @@ impl NoAnswer {
         }
     }
 
-    /// Of a number other than 0.
+    /// Decodes a non-zero wire error code.
     pub(super) fn of_number(number: u8) -> NoAnswer {
         match number {
             1 => NoAnswer::Busy,
@@ -88,10 +88,10 @@ impl NoAnswer {
     }
 }
 
-/// A peer's question. Dropped without an answer, it is refused.
+/// A request from a peer. Dropping it without a response rejects it.
 #[derive(Debug)]
 pub struct PeerQuestion {
-    /// What is asked.
+    /// The request body.
     pub question: Vec<u8>,
     reply: oneshot::Sender<Vec<u8>>,
 }
@@ -102,29 +102,29 @@ impl PeerQuestion {
         (PeerQuestion { question, reply }, answer)
     }
 
-    /// Sends the answer, unless nobody waits for it any more.
+    /// Sends the response, which is discarded if the caller is no longer waiting.
     pub fn answer(self, answer: Vec<u8>) {
         let _ = self.reply.send(answer);
     }
 }
 
-/// Where the agent hands the questions of peers to.
+/// The channel through which the agent delivers peers' requests to the node.
 #[derive(Clone, Debug)]
 pub struct QuestionSender(mpsc::Sender<PeerQuestion>);
 
 impl QuestionSender {
-    /// The sender, and the questions for who answers them.
+    /// Returns the sender, and the receiver for the task that handles the requests.
     pub fn open() -> (QuestionSender, mpsc::Receiver<PeerQuestion>) {
         let (sender, questions) = mpsc::channel(MOST_WAITING);
         (QuestionSender(sender), questions)
     }
 
-    /// Of a node that answers nothing.
+    /// Returns a closed sender, for a node that handles no requests.
     pub fn closed() -> QuestionSender {
         QuestionSender::open().0
     }
 
-    /// Hands a question over; `None` when the node has no room for it.
+    /// Queues a request. Returns `None` if the queue is full or closed.
     pub(super) fn ask(&self, question: Vec<u8>) -> Option<oneshot::Receiver<Vec<u8>>> {
         let (question, answer) = PeerQuestion::new(question);
         self.0.try_send(question).ok().map(|()| answer)

@@ -7,21 +7,21 @@ use crate::base::Actor;
 use crate::cluster::wire::records::{CircuitRow, CircuitRows, Record};
 use crate::health::Stance;
 
-/// After a change all rows are sent, and again after these times.
+/// Delays after a change at which all rows are sent again.
 const REPEATS: [Duration; 2] = [Duration::from_millis(300), Duration::from_secs(1)];
-/// Between two rounds in which nothing has changed; for each peer beyond [`NEAR`] a tenth of that
-/// longer.
+/// Interval between rounds when nothing has changed. Each peer beyond [`NEAR`] adds 10%.
 const REFRESH: Duration = Duration::from_secs(3);
 const NEAR: u32 = 10;
 /// Longest interval that a peer may announce.
 const LONGEST: Duration = Duration::from_secs(300);
-/// Rows in one datagram: 9 bytes for the backend, 1, twice at most 5.
+/// Maximum rows per datagram. A row takes at most 20 bytes: 9 for the backend, 1 for the flag, and
+/// 5 for each age.
 const ROWS_PER_PART: usize = 50;
-/// Two reports of one moment differ by what their datagrams took on their way; the earlier one is
-/// nearer to the truth.
+/// Reported times within this tolerance refer to the same event. They differ only by network delay,
+/// so the earlier time is more accurate.
 const SAME: Duration = Duration::from_secs(1);
 
-/// Own stances, on their way out.
+/// Tracks the local circuit states to send to peers.
 #[derive(Debug, Default)]
 pub(super) struct CircuitSender {
     seq: u64,
@@ -30,8 +30,8 @@ pub(super) struct CircuitSender {
 }
 
 impl CircuitSender {
-    /// The next round to `peers` peers, out of the `own` stances that others need: a record per
-    /// datagram, or none when nothing is due.
+    /// Builds the next round for `peers` peers from the local states `own` that they need. Returns
+    /// one record per datagram, or none if no round is due.
     pub(super) fn round(
         &mut self,
         now: Instant,
@@ -61,7 +61,7 @@ impl CircuitSender {
         self.last.chunks(ROWS_PER_PART).map(part).collect()
     }
 
-    /// A peer has come: the next round is due at once.
+    /// Makes the next round due immediately, for a peer that has just joined.
     pub(super) fn resend_soon(&mut self, now: Instant) {
         self.due.push(now);
     }
@@ -75,9 +75,9 @@ fn row(backend: u64, stance: &Stance, now: Instant) -> CircuitRow {
     CircuitRow { backend, uses: stance.uses, failed: age(stance.failed), cured: age(stance.cured) }
 }
 
-/// The stance in a row that was received at `now`.
+/// Converts a row received at `now` to a circuit state.
 fn stance(row: &CircuitRow, now: Instant) -> Stance {
-    // A machine's clock may have begun after it: then it is long ago.
+    // An event that predates this host's monotonic clock is old enough to ignore.
     let moment = |age: u32| {
         let age = age.checked_sub(1)?;
         now.checked_sub(Duration::from_millis(age.into()))
@@ -85,20 +85,20 @@ fn stance(row: &CircuitRow, now: Instant) -> Stance {
     Stance { uses: row.uses, failed: moment(row.failed), cured: moment(row.cured) }
 }
 
-/// The peers' stances.
+/// The circuit states that peers reported.
 #[derive(Debug, Default)]
 pub(super) struct CircuitReceiver(BTreeMap<Actor, HashMap<u64, PeerStance>>);
 
 #[derive(Debug)]
 struct PeerStance {
-    /// The round that it came with.
+    /// Sequence number of the round that delivered the state.
     seq: u64,
     stance: Stance,
     until: Instant,
 }
 
 impl CircuitReceiver {
-    /// Receives a peer's rows, of those backends that are `known` here, which bounds the memory.
+    /// Stores a peer's rows. Only rows for `known` backends are kept, which bounds memory use.
     pub(super) fn receive(
         &mut self,
         now: Instant,
@@ -123,7 +123,7 @@ impl CircuitReceiver {
         }
     }
 
-    /// Forgets peers that `keep` refuses, and rows that have not come again.
+    /// Removes the peers that `keep` rejects, and rows that were not refreshed in time.
     pub(super) fn expire(&mut self, now: Instant, keep: impl Fn(Actor) -> bool) {
         self.0.retain(|actor, rows| {
             rows.retain(|_, row| now < row.until);
@@ -131,13 +131,13 @@ impl CircuitReceiver {
         });
     }
 
-    /// What the peers say of a backend.
+    /// Returns the states that peers reported for a backend.
     pub(super) fn stances(&self, backend: u64) -> Vec<Stance> {
         self.0.values().filter_map(|rows| rows.get(&backend)).map(|row| row.stance).collect()
     }
 }
 
-/// The latest report of a moment, or the one before it when that is of the same.
+/// Returns the newly reported time, or the earlier time if both refer to the same event.
 fn earlier(before: Option<Instant>, now: Option<Instant>) -> Option<Instant> {
     match (before, now) {
         (Some(before), Some(now)) if before < now && now < before + SAME => Some(before),
@@ -188,7 +188,7 @@ mod tests {
         let sent = sender.round(now, vec![(7, own), (8, own)], 2);
         receiver.receive(now, actor(1), rows(&sent), |backend| backend == 7);
         assert_eq!((receiver.stances(7), receiver.stances(8)), (vec![own], vec![]));
-        // The same moments, told again by a datagram that was longer on its way.
+        // The same events, reported again by a datagram with a longer delay.
         let again = sender.round(now + SECOND / 2, vec![(7, own), (8, own)], 2);
         receiver.receive(now + SECOND, actor(1), rows(&again), |_| true);
         assert_eq!(receiver.stances(7), [own]);

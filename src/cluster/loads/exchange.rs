@@ -8,26 +8,26 @@ use crate::balance::{BackendLoad, LoadEntry};
 use crate::base::{Actor, RuleName};
 use crate::cluster::wire::records::{LoadRows, Record};
 
-/// The least between two rounds; for each peer beyond [`NEAR`] a tenth of that longer, so that a
-/// round costs a large cluster's node little more than a small one's.
+/// Minimum interval between rounds. Each peer beyond [`NEAR`] adds 10%, so that a node's traffic
+/// barely grows with the cluster.
 const ROUND: Duration = Duration::from_millis(150);
 const NEAR: u32 = 10;
-/// A change of less than this part is sent later.
+/// A change of at most `1 / COARSE` of the count is deferred.
 const COARSE: u32 = 32;
-/// After this time.
+/// How long a small change is deferred.
 const SETTLED: Duration = Duration::from_secs(1);
-/// All counts but 0 are sent again this often, and per peer.
+/// Interval for resending all non-zero counts: a minimum, and an amount per peer.
 const REFRESH: Duration = Duration::from_secs(10);
 const REFRESH_PER_PEER: Duration = Duration::from_secs(1);
-/// From a peer's coming to when all counts are sent: it may know this node a while later than this
-/// node knows it, and drops its datagrams until then.
+/// Delays after a peer joins at which all counts are sent. The peer may learn of this node later
+/// than this node learns of the peer, and drops its datagrams until then.
 const NEW_PEER: [Duration; 3] = [Duration::ZERO, Duration::from_secs(1), Duration::from_secs(3)];
 /// Longest interval that a peer may announce.
 const LONGEST: Duration = Duration::from_secs(3600);
 /// Rows in one datagram: 9 bytes for the backend, at most 5 for the count.
 const ROWS_PER_PART: usize = 80;
 
-/// Own counts, on their way out.
+/// Tracks the local counts to send to peers.
 #[derive(Debug)]
 pub(super) struct LoadSender {
     seq: u64,
@@ -36,12 +36,12 @@ pub(super) struct LoadSender {
     repeat: Vec<u64>,
     next: Instant,
     refresh: Instant,
-    /// When all counts are sent besides.
+    /// Additional times at which all counts are sent.
     extra_refreshes: Vec<Instant>,
 }
 
 impl LoadSender {
-    /// Nothing sent yet.
+    /// Creates a sender whose first round is due immediately.
     pub(super) fn new(now: Instant) -> Self {
         LoadSender {
             seq: 0,
@@ -58,8 +58,8 @@ impl LoadSender {
         now >= self.next
     }
 
-    /// The next round to `peers` peers, out of `own` counts by backend's id: a record per datagram.
-    /// All that is returned counts as sent.
+    /// Builds the next round for `peers` peers from the local counts `own`, keyed by backend ID.
+    /// Returns one record per datagram, and marks the returned counts as sent.
     pub(super) fn round(&mut self, now: Instant, own: &[(u64, u32)], peers: usize) -> Vec<Record> {
         let peers = peers as u32;
         self.next = now + ROUND.max(ROUND / NEAR * peers);
@@ -84,7 +84,7 @@ impl LoadSender {
                 rows.push((backend, count));
             }
         }
-        // A backend that is no longer there has no connections.
+        // Report zero connections for removed backends.
         let held: HashSet<u64> = own.iter().map(|(backend, _)| *backend).collect();
         let gone = self.sent.extract_if(|backend, _| !held.contains(backend));
         rows.extend(gone.filter(|(_, (count, _))| *count > 0).map(|(backend, _)| (backend, 0)));
@@ -98,7 +98,7 @@ impl LoadSender {
         rows.chunks(ROWS_PER_PART).map(part).collect()
     }
 
-    /// A peer has come: all counts are sent in the next round, and in some later ones.
+    /// Schedules all counts for the next round and some later rounds, for a newly joined peer.
     pub(super) fn resend_soon(&mut self, now: Instant) {
         self.extra_refreshes = NEW_PEER.map(|after| now + after).to_vec();
     }
@@ -115,16 +115,16 @@ pub(super) struct LoadReceiver {
 #[derive(Debug)]
 struct Peer {
     interval: Duration,
-    /// By backend's id.
+    /// Counts by backend ID.
     rows: HashMap<u64, PeerLoad>,
 }
 
 #[derive(Debug)]
 struct PeerLoad {
-    /// The round that it came with.
+    /// Sequence number of the round that delivered the count.
     seq: u64,
     count: u32,
-    /// Every row ages by itself: the datagram by which it became 0 may be lost, while others come.
+    /// Each row ages separately, because the update to 0 may be lost while other datagrams arrive.
     received: Instant,
 }
 
@@ -146,9 +146,9 @@ impl RemoteLoad {
 }
 
 impl LoadReceiver {
-    /// Receives a peer's counts, and publishes them at once: sums that move only now and then make
-    /// all nodes choose the same backend in between. Rows of backends that are not known here are
-    /// dropped, which bounds the memory.
+    /// Applies a peer's counts and publishes them immediately. If the sums changed only
+    /// periodically, all nodes would pick the same backend between updates. Rows for unknown
+    /// backends are dropped, which bounds memory use.
     pub(super) fn receive(&mut self, now: Instant, actor: Actor, load: &LoadRows) {
         let interval = Duration::from_millis(load.interval.into()).clamp(REFRESH, LONGEST);
         let new = || Peer { interval, rows: HashMap::new() };
@@ -167,9 +167,9 @@ impl LoadReceiver {
         }
     }
 
-    /// Sums up anew, for this node's `own` backends of now. Forgets peers that `keep` refuses, and
-    /// rows that have not come again for three intervals. After two they count half: there may be
-    /// no connections left, or as many.
+    /// Recomputes the sums for the current local backends `own`. Removes the peers that `keep`
+    /// rejects, and rows that have not been refreshed for three intervals. After two intervals a
+    /// row counts half, because its connections may or may not still be open.
     pub(super) fn refresh(
         &mut self,
         now: Instant,
@@ -190,7 +190,7 @@ impl LoadReceiver {
             });
             !peer.rows.is_empty()
         });
-        // A share is taken rule by rule, for each has its own clients.
+        // Compute the share per rule, because each rule has its own clients.
         let mut rules: HashMap<&RuleName, (u64, u64)> = HashMap::new();
         for backend in own {
             let (ours, theirs) = rules.entry(&backend.key.rule).or_default();
@@ -200,7 +200,7 @@ impl LoadReceiver {
         self.backends.clear();
         for backend in own {
             let (ours, theirs) = rules[&backend.key.rule];
-            // With the one that is about to come.
+            // Include the connection that is about to be assigned.
             let share = (ours + 1) as f64 / (ours + theirs + 1) as f64;
             let id = backend.key.id();
             let loads = backend.loads.iter().map(Arc::downgrade).collect();
@@ -234,7 +234,7 @@ mod tests {
         records.iter().flat_map(of).collect()
     }
 
-    /// The counts sent in each round, when one backend has these.
+    /// Returns the counts sent in each round when one backend has the given counts.
     fn sent(counts: &[u32]) -> Vec<Vec<u32>> {
         let mut now = time::now();
         let mut sender = LoadSender::new(now);
@@ -339,7 +339,7 @@ mod tests {
         };
         assert_eq!(seen(now + REFRESH, &mut receiver), (10, 7));
         assert_eq!(seen(now + 2 * REFRESH, &mut receiver), (5, 3));
-        // The one comes again, the other does not: its end was lost.
+        // One row is refreshed. The other is not, because its update to 0 was lost.
         receiver.receive(now + 2 * REFRESH, actor(1), &load(2, &[(2, 7)]));
         assert_eq!(seen(now + 2 * REFRESH, &mut receiver), (5, 7));
         assert_eq!(seen(now + 3 * REFRESH, &mut receiver), (0, 7));
@@ -360,7 +360,8 @@ mod tests {
         receiver.receive(now, actor(1), &load(1, &[(1, 60)]));
         receiver.refresh(now, &table.entries(), |_| true);
         assert_eq!((a.load(), b.load(), other.load()), (69, 10, 1));
-        // 20 of 80, with the next one: half of the others counts.
+        // This node has 20 of 80 connections including the next one, so remote connections count
+        // half.
         assert_eq!((a.effective_load(), b.effective_load()), ((9 + 30) * PARTS, 10 * PARTS));
     }
 

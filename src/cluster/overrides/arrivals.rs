@@ -1,11 +1,11 @@
-//! What overrides of other nodes, or of the disk, change on this one, in words for the log: who reads
-//! the log of a node that refuses a client finds out why, whichever node the ban was ordered at.
+//! Logs the changes made by overrides from peers or from disk. The log of a node that rejects a
+//! client then shows why, even if the ban was issued on another node.
 
 use std::time::{Duration, Instant};
 
 use super::entry::{Override, OverrideKey, OverrideValue, format_client};
 
-/// Overrides that are logged one by one when many arrive together.
+/// Maximum number of overrides logged individually per batch.
 const MOST_LOGGED: usize = 20;
 
 /// The changes of one merge.
@@ -16,8 +16,9 @@ pub(super) struct Arrivals {
 }
 
 impl Arrivals {
-    /// Notes that `key` was `before`, and is `after` now, by order of the node `by`. What held neither
-    /// before nor now is no news: a node that joins is told of lifted and ended ones too.
+    /// Records that node `by` changed `key` from `before` to `after`. An override that is inactive
+    /// both before and after is skipped, because a joining node also receives lifted and expired
+    /// ones.
     pub(super) fn add(
         &mut self,
         key: &OverrideKey,
@@ -33,11 +34,11 @@ impl Arrivals {
             self.more += 1;
             return;
         }
-        // Rows with names that cannot be shown are not taken.
+        // `by` is safe to log, because rows with unprintable names are rejected.
         self.told.push(format!("{}, issued on {by}", describe(key, after, now)));
     }
 
-    /// Logs them; not under a lock.
+    /// Logs the changes. Do not call this while holding a lock.
     pub(super) fn log(self) {
         self.told.iter().for_each(|text| tracing::info!("override: {text}"));
         if self.more > 0 {
@@ -87,7 +88,7 @@ mod tests {
     use super::*;
     use crate::base::{Actor, BootId, NodeId, NodeName, time};
 
-    /// What the node that gets the overrides of another one logs.
+    /// Returns the log lines of a node that receives another node's overrides.
     fn arriving(orders: &[(OverrideKey, OverrideValue, Option<Duration>)]) -> Vec<String> {
         let now = time::now();
         let store = |id| {

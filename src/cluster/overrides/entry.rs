@@ -13,80 +13,80 @@ use crate::cluster::wire::overrides::MOST_TEXT;
 pub enum OverrideKey {
     /// Whether clients of a network may connect.
     Client(IpNet),
-    /// Whether a backend takes new connections.
+    /// Whether a backend accepts new connections.
     Drain(BackendRef),
-    /// A backend's part in its rule.
+    /// A backend's membership and weight in its rule.
     Backend(BackendRef),
 }
 
-/// A backend of a rule or a route, as the configuration writes it.
+/// A backend of a rule or route, as written in the configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct BackendRef {
-    /// The rule; for a route `rule/route`, and `rule/route#2` for its second group.
+    /// The rule name. A route is `rule/route`, and its second group is `rule/route#2`.
     pub rule: RuleName,
     /// Address or name.
     pub backend: Endpoint,
 }
 
 impl BackendRef {
-    /// Whether other nodes accept overrides of it: they refuse names that are longer.
+    /// Whether the rule name is short enough for other nodes to accept overrides of this backend.
     pub fn fits(&self) -> bool {
         self.rule.0.len() <= MOST_TEXT
     }
 }
 
-/// Value of an override. A `fingerprint` is that of the backend's configuration when the override
-/// was made: where the backend is configured otherwise, the override is not applied.
+/// The value of an override. A `fingerprint` identifies the backend's configuration when the
+/// override was issued. A node that configures the backend differently does not apply the override.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OverrideValue {
-    /// The configuration holds again.
+    /// The override is lifted, so the configuration applies again.
     Lifted,
-    /// New connections are refused.
+    /// New connections from the network are rejected.
     Ban {
-        /// Live ones were ended as well.
+        /// Whether open connections are closed as well.
         cut: bool,
     },
-    /// No new connections.
+    /// The backend receives no new connections.
     Drain {
-        /// Live ones were ended as well.
+        /// Whether open connections are closed as well.
         cut: bool,
         /// Fingerprint of the backend's configuration.
         fingerprint: u64,
     },
-    /// A backend that the configuration does not have.
+    /// Adds a backend that is not in the configuration.
     Add {
-        /// Its weight.
+        /// The backend's weight.
         weight: u32,
     },
-    /// The rule goes without this backend.
+    /// Removes the backend from the rule.
     Remove {
         /// Fingerprint of the backend's configuration.
         fingerprint: u64,
     },
-    /// Another weight.
+    /// Changes the backend's weight.
     Weight {
-        /// The weight.
+        /// The new weight.
         weight: u32,
         /// Fingerprint of the backend's configuration.
         fingerprint: u64,
     },
 }
 
-/// An override as a node holds it.
+/// An override as stored on a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Override {
-    /// Its value.
+    /// The override's value.
     pub value: OverrideValue,
-    /// The node where it was ordered.
+    /// The node on which the override was issued.
     pub by: NodeName,
-    /// When it no longer holds; `None`: it holds until it is lifted.
+    /// When the override expires, or `None` if it applies until it is lifted.
     pub ends: Option<Instant>,
-    /// When it may be forgotten; `None`: not as long as it is not lifted.
+    /// When the entry may be removed from the store, or `None` to keep it until it is lifted.
     pub forget: Option<Instant>,
 }
 
 impl Override {
-    /// Whether it is in effect.
+    /// Whether the override is in effect.
     pub fn is_active(&self, now: Instant) -> bool {
         self.value != OverrideValue::Lifted && self.ends.is_none_or(|ends| ends > now)
     }
@@ -110,7 +110,7 @@ impl OverrideKey {
     }
 }
 
-/// A network of one address is written as the address.
+/// Formats a network, omitting the prefix length for a single address.
 pub fn format_client(client: IpNet) -> String {
     if client.prefix_len() == client.max_prefix_len() {
         client.addr().to_string()

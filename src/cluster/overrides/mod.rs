@@ -1,10 +1,10 @@
-//! Overrides: what operators change at runtime in the whole cluster, beside the configuration.
-//! Bans, drains, backends added, removed or given another weight.
+//! Overrides are cluster-wide changes that operators make at run time on top of the configuration:
+//! bans, drains, added or removed backends, and weight changes.
 //!
-//! An override is a register: of two writes to one key the later wins, by version and then by
-//! writer, so that contradictory writes on two nodes come to one result everywhere, whatever order
-//! they arrive in. Undoing is a write as well (*lifted*), which is remembered longer than any node
-//! is likely to be away, so that a node that comes back with the old override does not restore it.
+//! An override is a last-writer-wins register, ordered by version and then by writer. Conflicting
+//! writes on two nodes therefore converge, whatever order they arrive in. Undoing an override
+//! writes a *lifted* tombstone. It is kept longer than a node is likely to be offline, so that a
+//! returning node does not restore the old override.
 //!
 //! ```text
 //!   operator ─▶ Overrides::issue ─┬─▶ machine: to all peers at once, repeated, then compared by digest
@@ -12,8 +12,8 @@
 //!   disk     ─▶ Overrides::merge ─┴─▶ node: bans published, drains and backends handed to the pools
 //! ```
 //!
-//! [`OverrideStore`] is pure; [`Overrides`] shares one between the admin listener, the gossip agent
-//! and the writer of the state. No worker ever touches either: they read what the node publishes.
+//! [`OverrideStore`] is pure. [`Overrides`] shares one store between the admin listener, the gossip
+//! agent and the state writer. Workers access neither, and read what the node publishes instead.
 
 mod arrivals;
 mod entry;

@@ -1,26 +1,26 @@
-//! One override as gossip and the state file carry it, and the conversion from and to what the
-//! store holds.
+//! The form of an override used in gossip and the state file, with conversions to and from the
+//! store's types.
 
 use super::entry::{BackendRef, OverrideKey, OverrideValue};
 use crate::base::{Endpoint, NodeName, RuleName};
 use crate::cluster::wire::overrides::{BackendRow, BanRow, Change, DrainRow, MOST_BY, Stamp};
 use crate::cluster::wire::records::Record;
 
-/// An override on its way, by its kind.
+/// An override in its serialized form.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OverrideRow {
     /// A ban.
     Ban(BanRow),
     /// A drain.
     Drain(DrainRow),
-    /// A drain that ends live connections.
+    /// A drain that closes open connections.
     CutDrain(DrainRow),
     /// A change of backends.
     Backend(BackendRow),
 }
 
 impl OverrideRow {
-    /// The row of a key and its value; `None` when the value does not fit the key.
+    /// Builds the row for a key and value. Returns `None` if the value is invalid for the key.
     pub(super) fn new(
         key: &OverrideKey,
         value: OverrideValue,
@@ -61,7 +61,7 @@ impl OverrideRow {
         })
     }
 
-    /// Its stamp.
+    /// Returns the row's stamp.
     pub fn stamp(&self) -> &Stamp {
         match self {
             OverrideRow::Ban(row) => &row.stamp,
@@ -70,7 +70,7 @@ impl OverrideRow {
         }
     }
 
-    /// Its stamp, to change.
+    /// Returns the row's stamp for modification.
     pub fn stamp_mut(&mut self) -> &mut Stamp {
         match self {
             OverrideRow::Ban(row) => &mut row.stamp,
@@ -79,7 +79,7 @@ impl OverrideRow {
         }
     }
 
-    /// The key and the value; `None` when they are not valid, whoever wrote them.
+    /// Returns the key and the value, or `None` if the row is invalid.
     pub(super) fn parse(&self) -> Option<(OverrideKey, OverrideValue)> {
         let backend_ref = |(rule, backend): (RuleName, Endpoint)| BackendRef { rule, backend };
         let entry = match self {
@@ -108,17 +108,17 @@ impl OverrideRow {
         self.stamp().is_valid().then_some(entry)
     }
 
-    /// Its version: the later wins.
+    /// Returns the row's version. The highest version wins.
     pub fn version(&self) -> u64 {
         self.stamp().version
     }
 
-    /// The records that gossip carries.
+    /// Encodes the row as gossip records.
     pub fn records(self) -> Vec<Vec<u8>> {
         match self {
             OverrideRow::Ban(row) => vec![Record::Ban(row).bytes()],
             OverrideRow::Drain(row) => vec![Record::Drain(row).bytes()],
-            // Nodes of version 0.1.0 skip the first, and drain without a cut.
+            // Version 0.1.0 skips the first record, and drains without closing connections.
             OverrideRow::CutDrain(row) => {
                 vec![Record::CutDrain(row.clone()).bytes(), Record::Drain(row).bytes()]
             }
@@ -127,7 +127,7 @@ impl OverrideRow {
     }
 }
 
-/// The name of the node, as far as an override carries it.
+/// Truncates a node name to the length that an override can carry.
 pub(super) fn shorten_name(name: &NodeName) -> NodeName {
     let mut end = name.0.len().min(MOST_BY);
     while !name.0.is_char_boundary(end) {

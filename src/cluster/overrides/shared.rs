@@ -1,5 +1,5 @@
-//! The store, shared: the admin listener writes overrides, the gossip agent merges those of peers,
-//! the state writer saves them, the node applies them. Listeners are called after every change.
+//! The shared override store. The admin listener writes overrides, the gossip agent merges those of
+//! peers, the state writer saves them, and the node applies them. Callbacks run after every change.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -16,7 +16,7 @@ use super::store::{OverrideStore, StoreFull};
 use super::sums::Digest;
 use crate::base::{Actor, BootId, NodeId, NodeName};
 
-/// Most own overrides that wait for the agent; peers learn of others by comparing.
+/// Maximum local overrides queued for the gossip agent. Anti-entropy delivers the rest.
 const MOST_UNSENT: usize = 4096;
 
 type Listener = Box<dyn Fn() + Send + Sync>;
@@ -31,7 +31,8 @@ pub struct Overrides {
 }
 
 impl Overrides {
-    /// None yet. `writer` must be random: no other node's, and of no former start of this one.
+    /// Creates an empty store. `writer` must be random, so that it is unique across nodes and
+    /// restarts.
     pub fn new(writer: Actor, name: &NodeName) -> Arc<Overrides> {
         Arc::new(Overrides {
             store: Mutex::new(OverrideStore::new(writer, name)),
@@ -42,20 +43,20 @@ impl Overrides {
         })
     }
 
-    /// For a node without overrides.
+    /// Creates a store for a node without overrides.
     pub fn empty() -> Arc<Overrides> {
         Overrides::new(Actor { node: NodeId(1), boot: BootId::new(0) }, &NodeName::from(""))
     }
 
-    /// Has `callback` called after every change, on the thread that made it: it must be quick.
+    /// Registers a callback that runs after every change, on the changing thread. It must be fast.
     pub fn on_change(&self, callback: impl Fn() + Send + Sync + 'static) {
         self.callbacks.lock().push(Box::new(callback));
     }
 
-    /// Writes all of `entries` for the whole cluster, at once and in their order.
+    /// Issues `entries` for the whole cluster, in order and under one lock.
     ///
     /// # Errors
-    /// There is no room for one; those before it are written.
+    /// The store has no room for an entry. The entries before it remain written.
     pub fn issue(
         &self,
         now: Instant,
@@ -82,7 +83,7 @@ impl Overrides {
         done
     }
 
-    /// Merges rows of a peer or of the disk; how many of them were new.
+    /// Merges rows from a peer or from disk, and returns how many were new.
     pub fn merge<'a>(
         &self,
         now: Instant,
@@ -100,7 +101,7 @@ impl Overrides {
         merged
     }
 
-    /// Keys of own overrides that were not sent yet.
+    /// Takes the keys of the local overrides that have not been sent yet.
     pub fn take_unsent(&self) -> Vec<OverrideKey> {
         if !self.any_unsent.swap(false, Relaxed) {
             return Vec::new();
@@ -108,23 +109,22 @@ impl Overrides {
         self.unsent.lock().drain(..).collect()
     }
 
-    /// Forgets what is over; when to call this again.
+    /// Removes expired entries, and returns when to call this again.
     pub fn sweep(&self, now: Instant) -> Option<Instant> {
         self.store.lock().sweep(now)
     }
 
-    /// Grows with every change.
+    /// Returns a counter that increases with every change.
     pub fn revision(&self) -> u64 {
         self.revision.load(Relaxed)
     }
 
-    /// Reads the store. It is locked meanwhile, which no worker waits for, but the gossip agent
-    /// does.
+    /// Calls `read` with the store locked. The lock blocks the gossip agent, but never a worker.
     pub fn with_store<T>(&self, read: impl FnOnce(&OverrideStore) -> T) -> T {
         read(&self.store.lock())
     }
 
-    /// Rows of all overrides: for the disk, and for a peer that lacks them all.
+    /// Returns all overrides as rows, for the state file or a peer that has none.
     pub fn rows(&self, now: Instant) -> Vec<OverrideRow> {
         self.with_store(|store| store.rows(now))
     }

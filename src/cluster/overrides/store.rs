@@ -10,21 +10,21 @@ use crate::base::{Actor, NodeName};
 use crate::cluster::wire::overrides::Stamp;
 use crate::crdt::{Register, Registers};
 
-/// Bans held, lifted and ended ones that are remembered included.
+/// Maximum stored bans, including lifted and expired bans that are still retained.
 pub const MOST_BANS: usize = 65_536;
-/// Drains and changes of backends held, likewise.
+/// Maximum stored drains and backend changes, including lifted ones.
 pub const MOST_BACKENDS: usize = 8_192;
-/// A lifted override is remembered for this long: a node that was away longer takes its peers'
+/// How long a lifted override is retained. A node that was offline for longer adopts its peers'
 /// overrides.
 pub const MEMORY: Duration = Duration::from_secs(7 * 24 * 3600);
-/// A ban that ended by itself is remembered for this long, until it has ended on every node.
+/// How long an expired ban is retained, so that it has expired on every node before it is removed.
 const ENDED_BAN_KEPT: Duration = Duration::from_secs(600);
-/// Least time between two sweeps.
+/// Minimum interval between sweeps.
 const SWEEP: Duration = Duration::from_millis(250);
-/// When a table is full, one in so many of what need not be remembered makes room.
+/// When a table is full, `1 / AT_ONCE` of its inactive entries are evicted in one pass.
 const AT_ONCE: usize = 16;
 
-/// There is no room for one more override of the kind.
+/// The store has no room for another override of this kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the limit of {0} overrides of this kind has been reached")]
 pub struct StoreFull(pub usize);
@@ -38,12 +38,13 @@ pub struct OverrideStore {
     places: Registers<OverrideKey, Override>,
     sums: Sums,
     refused: u64,
-    /// When something ends or may be forgotten.
+    /// When the next entry expires or may be removed.
     due: Option<Instant>,
 }
 
 impl OverrideStore {
-    /// Empty. `writer` must be no other store's, in no other start of it either; `name` is shown.
+    /// Creates an empty store. `writer` must be unique across nodes and restarts. `name` is
+    /// displayed as the issuing node.
     pub fn new(writer: Actor, name: &NodeName) -> Self {
         OverrideStore {
             writer,
@@ -56,8 +57,8 @@ impl OverrideStore {
         }
     }
 
-    /// Writes `value` to `key`, for `length` when it is a ban. Its version is later than the known
-    /// one, and than those that other nodes wrote before `unix_ms`.
+    /// Writes `value` to `key`. `length` is the duration of a ban. The new version supersedes the
+    /// stored version and any version that another node wrote before `unix_ms`.
     ///
     /// # Errors
     /// There is no room.
@@ -84,13 +85,13 @@ impl OverrideStore {
         }
     }
 
-    /// Merges a row of a peer or of the disk; whether it was new.
+    /// Merges a row from a peer or from disk, and returns whether it was new.
     pub fn merge(&mut self, now: Instant, row: &OverrideRow) -> bool {
         let Some((key, value)) = row.parse() else { return false };
         let stamp = row.stamp();
         let after = |ms: Option<u64>| ms.map(|ms| now + Duration::from_millis(ms));
         let forget = match value {
-            // Without an end it would be remembered for ever.
+            // Bound the retention time, or the tombstone could be kept forever.
             OverrideValue::Lifted => {
                 Some(after(stamp.keep_ms).unwrap_or(now + MEMORY).min(now + MEMORY))
             }
@@ -103,7 +104,7 @@ impl OverrideStore {
         self.insert(now, key, register) == Insertion::New
     }
 
-    /// As [`OverrideStore::merge`], and notes in `arrivals` what it changed.
+    /// Like [`OverrideStore::merge`], but also records the change in `arrivals`.
     pub(super) fn merge_telling(
         &mut self,
         now: Instant,
@@ -149,8 +150,8 @@ impl OverrideStore {
         Insertion::New
     }
 
-    /// A drain that ends live connections comes as two rows, of which nodes of version 0.1.0 pass on
-    /// the plain one alone. So the other may come behind it.
+    /// Upgrades a stored drain to one that closes connections. Such a drain is sent as two rows,
+    /// and version 0.1.0 forwards only the plain row, so the closing row may arrive second.
     fn add_cut(&mut self, key: &OverrideKey, register: &Register<Override>) -> Insertion {
         let Some(known) = self.table_mut(key).register_mut(key) else { return Insertion::Stale };
         let same = (known.version, known.writer) == (register.version, register.writer);
@@ -165,8 +166,8 @@ impl OverrideStore {
         }
     }
 
-    /// Makes room for one more of the kind: those not in effect that would be forgotten first give
-    /// way.
+    /// Makes room for another override of the same kind as `key`, by evicting the inactive entries
+    /// that are closest to removal.
     fn make_room(&mut self, now: Instant, key: &OverrideKey) -> bool {
         let table = self.table(key);
         if table.has_room() {
@@ -196,9 +197,9 @@ impl OverrideStore {
         self.table(key).has_room()
     }
 
-    /// Forgets what may be forgotten; when to call this again. Callers have to see themselves
-    /// whether an override ended since the last time: [`Override::is_active`] depends on `now`
-    /// alone.
+    /// Removes entries whose retention time has passed, and returns when to call this again.
+    /// Callers must detect expiry themselves, because [`Override::is_active`] depends only on
+    /// `now`.
     pub fn sweep(&mut self, now: Instant) -> Option<Instant> {
         if self.due.is_none_or(|due| due > now) {
             return self.due;
@@ -224,17 +225,17 @@ impl OverrideStore {
         }
     }
 
-    /// All overrides with their versions, lifted and ended ones included.
+    /// Returns all overrides with their versions, including lifted and expired ones.
     pub fn iter(&self) -> impl Iterator<Item = (&OverrideKey, &Register<Override>)> {
         self.clients().chain(self.backends())
     }
 
-    /// Those of clients.
+    /// Returns the client overrides (bans).
     pub fn clients(&self) -> impl Iterator<Item = (&OverrideKey, &Register<Override>)> {
         self.clients.iter().map(|(key, known, _)| (key, known))
     }
 
-    /// Those of backends.
+    /// Returns the backend overrides, including drains.
     pub fn backends(&self) -> impl Iterator<Item = (&OverrideKey, &Register<Override>)> {
         self.places.iter().map(|(key, known, _)| (key, known))
     }
@@ -254,17 +255,17 @@ impl OverrideStore {
         self.iter().filter_map(|(key, known)| to_row(now, key, known)).collect()
     }
 
-    /// At most `most` rows of the parts in which `sums` differ from the own ones.
+    /// Returns up to `most` rows from the buckets whose local sums differ from `sums`.
     pub fn rows_differing(&self, now: Instant, sums: &[u8], most: usize) -> Vec<OverrideRow> {
         let differs = |row: (_, _)| Some((self.sums.differing(sums, row.0)?, row));
         let mut rows: Vec<_> = self.iter().filter_map(differs).collect();
-        // Part by part, so that whole parts agree, and the next pull gets others.
+        // Send bucket by bucket, so that entire buckets converge and the next pull covers others.
         rows.sort_by_key(|(at, _)| *at);
         rows.truncate(most);
         rows.into_iter().filter_map(|(_, (key, known))| to_row(now, key, known)).collect()
     }
 
-    /// Sums of the parts, for other nodes.
+    /// Returns the encoded bucket sums, for other nodes.
     pub fn sums(&self) -> Vec<u8> {
         self.sums.bytes()
     }
@@ -279,7 +280,7 @@ impl OverrideStore {
         self.sums.digest()
     }
 
-    /// Number of overrides that found no room.
+    /// Returns the number of overrides rejected because the store was full.
     pub fn refused(&self) -> u64 {
         self.refused
     }

@@ -1,21 +1,21 @@
-//! Sums over overrides, by which nodes see with few bytes whether they hold the same. Nodes of
-//! several versions compare these sums: the hash of an override never changes, and a kind of
-//! override that a released version does not know has sums of its own.
+//! Hash sums that let nodes compare their overrides cheaply. Nodes running different versions
+//! compare these sums, so the hash of an override must never change. A kind of override that a
+//! released version does not know needs separate sums.
 
 use super::entry::{Override, OverrideKey};
 use crate::base::id::stable_hash;
 use crate::cluster::wire::overrides::OverridesDigest;
 use crate::crdt::Register;
 
-/// Number of parts that two nodes compare one by one.
+/// Number of buckets that two nodes compare individually.
 const PARTS: usize = 256;
 
 /// Digest of all overrides.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Digest {
-    /// How many.
+    /// Number of overrides.
     pub count: u32,
-    /// Sum over all of them.
+    /// Sum of the hashes of all overrides.
     pub hash: u64,
 }
 
@@ -26,14 +26,14 @@ impl Digest {
     }
 }
 
-/// Sums over overrides, in any order: of all, and by part.
+/// Order-independent sums over the overrides, in total and per bucket.
 #[derive(Clone, Debug)]
 pub(super) struct Sums {
     all: Digest,
     parts: [u32; PARTS],
 }
 
-/// The part of one register in the sums.
+/// One register's contribution to the sums.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Weight {
     hash: u64,
@@ -67,12 +67,12 @@ impl Sums {
         self.all
     }
 
-    /// By part, for other nodes.
+    /// Encodes the bucket sums for other nodes.
     pub(super) fn bytes(&self) -> Vec<u8> {
         self.parts.iter().flat_map(|sum| sum.to_be_bytes()).collect()
     }
 
-    /// The part of `key`, when its sum differs from `theirs`.
+    /// Returns the bucket of `key` if its sum differs from the sum in `theirs`.
     pub(super) fn differing(&self, theirs: &[u8], key: &OverrideKey) -> Option<usize> {
         let part = part(key);
         let (sums, _) = theirs.as_chunks::<4>();
@@ -87,7 +87,7 @@ fn part(key: &OverrideKey) -> usize {
 
 fn hash_of_key(key: &OverrideKey) -> u64 {
     match key {
-        // Bans may be many: without a detour over their text.
+        // There may be many bans, so hash the address bytes without formatting them.
         OverrideKey::Client(network) => match network {
             ipnet::IpNet::V4(net) => stable_hash(net.prefix_len().into(), &net.addr().octets()),
             ipnet::IpNet::V6(net) => stable_hash(net.prefix_len().into(), &net.addr().octets()),

@@ -1,24 +1,24 @@
-//! Nodes that do not answer. A node that got several requests and has sent nothing at all since is
-//! taken for dead long before the members agree that it is; any datagram from it ends that. A node
-//! that did not run itself has received nothing, and judges no other by that.
+//! Fast detection of unresponsive nodes. A node that has sent nothing after several requests is
+//! presumed dead long before membership declares it failed. Any datagram from the node clears that
+//! state. Silence is disregarded while the local process is paused, because it receives nothing.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use crate::base::Actor;
 
-/// Least silence after which a node is taken for dead.
+/// Minimum silence before a node is presumed dead.
 pub(in crate::cluster) const MIN_SILENCE: Duration = Duration::from_millis(400);
-/// Least number of unanswered requests after which a node is taken for dead: 5 % of loss looks like
-/// this once in a million times.
+/// Minimum unanswered requests before a node is presumed dead. At 5% loss, the false positive rate
+/// is about one in a million.
 const MIN_UNANSWERED: u32 = 6;
 
-/// By node: since when, and how many requests it has not answered.
+/// For each node: the time of the first unanswered request, and the number of such requests.
 #[derive(Debug, Default)]
 pub(in crate::cluster) struct Unresponsive(HashMap<Actor, (Instant, u32)>);
 
 impl Unresponsive {
-    /// Records that `peer` was sent something that it answers.
+    /// Records that `peer` was sent a message that requires a response.
     pub(in crate::cluster) fn record_request(&mut self, now: Instant, peer: Actor) {
         self.0.entry(peer).or_insert((now, 0)).1 += 1;
     }
@@ -28,19 +28,19 @@ impl Unresponsive {
         self.0.remove(&peer);
     }
 
-    /// Whether `peer` may be dead: more than one request is open.
+    /// Whether `peer` is suspect, because more than one request is unanswered.
     pub(in crate::cluster) fn doubted(&self, peer: Actor) -> bool {
         self.0.get(&peer).is_some_and(|(_, times)| *times > 1)
     }
 
-    /// Whether `peer` is taken for dead.
+    /// Whether `peer` is presumed dead.
     pub(in crate::cluster) fn contains(&self, now: Instant, peer: Actor) -> bool {
         self.0.get(&peer).is_some_and(|(since, times)| {
             *times >= MIN_UNANSWERED && now.saturating_duration_since(*since) >= MIN_SILENCE
         })
     }
 
-    /// Forgets all but those that `stay`.
+    /// Keeps only the peers for which `stay` returns `true`.
     pub(in crate::cluster) fn retain(&mut self, stay: impl Fn(Actor) -> bool) {
         self.0.retain(|peer, _| stay(*peer));
     }

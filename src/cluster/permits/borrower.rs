@@ -1,5 +1,5 @@
-//! The holder's side of permits: what this node has reported of each key that it holds permits of,
-//! or wants some, and the requests that wait for them.
+//! The holder's side of permits. For each key on which this node holds or needs permits, it tracks
+//! the last report and the waiting requests.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap, VecDeque};
@@ -10,74 +10,74 @@ use crate::base::Actor;
 use crate::cluster::limits::requests::RequestId;
 use crate::traffic::{CapKey, PermitUsage, spare};
 
-/// Most keys that are claimed at once; permits of more are not requested.
+/// Maximum number of concurrently claimed keys. No permits are requested for further keys.
 const MOST: usize = 1 << 19;
-/// Idle permits are given back after so long; so are those of a key without new connections.
+/// Delay before returning idle permits, or the permits of a key that has no new connections.
 const LINGER: Duration = Duration::from_secs(1);
-/// With more keys than this no permits are kept idle.
+/// Above this number of keys, an unused key keeps no spare permits.
 const MANY: usize = 1 << 17;
-/// All permits held are reported again so often.
+/// Interval at which all held permits are reported again.
 pub const REFRESH: Duration = Duration::from_secs(30);
-/// A request that was granted takes its permit within this time; until then it is kept for it.
+/// How long a permit is reserved for the request that was granted it.
 const PROMISED_FOR: Duration = Duration::from_millis(10);
-/// An owner that had nothing to spare is asked for it again after this.
+/// Delay before requesting spare permits again from an owner that had none.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
-/// Between two tries to reach an owner, at least and at most.
+/// Minimum and maximum delay between attempts to reach an owner.
 const AGAIN: Duration = Duration::from_millis(5);
 const AT_MOST: Duration = Duration::from_secs(1);
-/// Permits that others have to give back first are waited for as long as so many tries take.
+/// Number of round trips that a request waits for other nodes to return permits.
 const CONTESTED: u32 = 4;
-/// Waiting requests are reported again each time that this part of the first one's wait went by:
-/// many that wait for the same owner would else fill the links.
+/// Waiting requests are reported again after `1 / WAITED` of the oldest request's wait time.
+/// Without this backoff, many requests waiting for one owner would saturate the links.
 const WAITED: u32 = 4;
 
-/// Claims on permits of all keys.
+/// This node's permit claims for all keys.
 #[derive(Debug, Default)]
 pub struct Borrower {
     claims: HashMap<CapKey, Claim>,
-    /// Runs over all keys.
+    /// Sequence number shared by all keys.
     seq: u64,
     dirty: VecDeque<CapKey>,
     timers: BinaryHeap<Reverse<(Instant, CapKey)>>,
-    /// Keys that are reported again in turn, with the number at which the claim was created: keys
-    /// that are done with are dropped when their turn comes.
+    /// Round-robin queue of keys to report again, each with its claim's `created` number. Entries
+    /// for finished claims are dropped when they reach the front.
     refreshes: VecDeque<(CapKey, u64)>,
 }
 
-/// Claim on permits of one key.
+/// This node's claim on the permits of one key.
 #[derive(Debug)]
 struct Claim {
-    /// The running number at which it was created.
+    /// The sequence number at which the claim was created.
     created: u64,
     cap: u32,
     life: u64,
     owners: [Option<Actor>; 2],
     taken: [u32; 2],
-    /// What was taken, as last reported: to an owner that does not know of it, it is still under
-    /// way.
+    /// The last reported value of `taken`. An owner considers permits to be in flight until they
+    /// are reported as taken.
     reported_taken: [u32; 2],
     acked: [u64; 2],
     /// The last report.
     last: HolderReport,
     reported_at: Option<Instant>,
     tries: u32,
-    /// Since when the primary has not answered any report.
+    /// Time of the oldest report that the primary has not acknowledged.
     unanswered_since: Option<Instant>,
     waiting: VecDeque<Waiter>,
-    /// How long requests wait for permits that others have to give back first.
+    /// How long requests wait for other nodes to return permits.
     contested: Duration,
     /// Permits in use, as last read.
     last_used: u32,
-    /// When a connection last came.
+    /// When the last connection arrived.
     last_arrival: Option<Instant>,
-    /// Permits kept for requests that were granted one and have not taken it yet.
+    /// Permits reserved for granted requests that have not yet taken them.
     promised: u32,
     promised_until: Option<Instant>,
     eager_until: Option<Instant>,
-    /// As the permit store last got it.
+    /// The eager flag as last passed to the permit store.
     store_eager: bool,
     idle_since: Option<Instant>,
-    /// To be reported in any case.
+    /// Forces a report even if nothing has changed.
     must_report: bool,
     dirty: bool,
     timer: Option<Instant>,
@@ -88,7 +88,7 @@ struct Claim {
 struct Waiter {
     request: RequestId,
     since: Instant,
-    /// Reports with a higher number count it as needed.
+    /// Reports with a higher sequence number include this request in `needed`.
     after: u64,
 }
 
@@ -97,13 +97,13 @@ struct Waiter {
 pub struct GrantResult {
     /// Permits to add.
     pub permits: u32,
-    /// The cap they are under.
+    /// The limit that the permits belong to.
     pub cap: u32,
-    /// Requests that get one.
+    /// Requests that receive a permit.
     pub granted: Vec<RequestId>,
-    /// Requests that get none.
+    /// Requests that are rejected.
     pub refused: Vec<RequestId>,
-    /// How long the owner took to answer, when that can be told.
+    /// The round-trip time to the owner, if it can be measured.
     pub round_trip: Option<Duration>,
 }
 
@@ -147,7 +147,7 @@ impl Claim {
         }
     }
 
-    /// Updates the use of permits: some that were promised may have been taken.
+    /// Updates the permit usage. An increase consumes the reserved permits first.
     fn update_usage(&mut self, now: Instant, usage: &PermitUsage) {
         let before = std::mem::replace(&mut self.last_used, usage.used);
         self.promised = self.promised.saturating_sub(usage.used.saturating_sub(before));
@@ -159,8 +159,8 @@ impl Claim {
         }
     }
 
-    /// Permits needed by connections that are there or wait, and some to spare: none when no
-    /// connection came lately, or when other nodes wait.
+    /// Returns the permits needed for open and waiting connections, and the number of spare
+    /// permits. There are no spares if the key has been idle, or if other nodes are waiting.
     fn needs(&self, now: Instant, usage: &PermitUsage) -> (u32, u32) {
         let waiting = self.waiting.len() as u32;
         let needed = usage.used.saturating_add(self.promised).saturating_add(waiting);
@@ -178,10 +178,10 @@ impl Claim {
 }
 
 impl Borrower {
-    /// Marks `key` for examination: its use of permits has changed.
+    /// Marks `key` dirty because its permit usage has changed.
     pub fn touch(&mut self, key: CapKey, usage: Option<PermitUsage>) {
         if !self.claims.contains_key(&key) {
-            // Nothing is held and nothing was reported: nothing to do.
+            // A key without a claim needs a report only if permits are held.
             let Some(usage) = usage.filter(|usage| usage.held > 0) else { return };
             if self.claims.len() >= MOST {
                 return;
@@ -191,7 +191,7 @@ impl Borrower {
         self.mark_dirty(key);
     }
 
-    /// Has `request` wait for a permit of `key`; `false` when there are too many keys.
+    /// Queues `request` for a permit of `key`. Returns `false` if there are too many keys.
     pub fn wait(&mut self, now: Instant, key: CapKey, cap: u32, request: RequestId) -> bool {
         if !self.claims.contains_key(&key) {
             if self.claims.len() >= MOST {
@@ -221,13 +221,13 @@ impl Borrower {
         }
     }
 
-    /// Marks all keys for examination: their owners may have changed.
+    /// Marks all keys dirty because their owners may have changed.
     pub fn touch_all(&mut self) {
         let keys: Vec<CapKey> = self.claims.keys().copied().collect();
         keys.into_iter().for_each(|key| self.mark_dirty(key));
     }
 
-    /// The next key to examine.
+    /// Takes the next dirty key.
     pub fn next_dirty(&mut self) -> Option<CapKey> {
         let key = self.dirty.pop_front()?;
         if let Some(claim) = self.claims.get_mut(&key) {
@@ -236,7 +236,7 @@ impl Borrower {
         Some(key)
     }
 
-    /// Whether a key is to be examined.
+    /// Whether any key is dirty.
     pub fn any_dirty(&self) -> bool {
         !self.dirty.is_empty()
     }
@@ -246,7 +246,7 @@ impl Borrower {
         self.timers.peek().map(|Reverse((at, _))| *at)
     }
 
-    /// Marks keys for examination whose timers are due.
+    /// Marks the keys whose timers have expired as dirty.
     pub fn tick(&mut self, now: Instant) {
         while let Some(&Reverse((at, key))) = self.timers.peek()
             && at <= now
@@ -261,8 +261,8 @@ impl Borrower {
         }
     }
 
-    /// Has those keys reported again whose turn comes within `span`, so that each is reported every
-    /// [`REFRESH`].
+    /// Schedules reports for the keys that are due within `span`, so that every key is reported
+    /// once per [`REFRESH`].
     pub fn refresh(&mut self, span: Duration) {
         let part = span.as_secs_f64() / REFRESH.as_secs_f64();
         for _ in 0..(self.refreshes.len() as f64 * part).ceil() as usize {
@@ -277,15 +277,15 @@ impl Borrower {
         }
     }
 
-    /// Takes the requests that wait for permits of `key`, as no node answers that could lend them.
+    /// Removes and returns the requests waiting on `key`. Used when no owner is responsive.
     pub fn give_up(&mut self, key: CapKey) -> Vec<RequestId> {
         let waiting = self.claims.get_mut(&key).map(|claim| std::mem::take(&mut claim.waiting));
         waiting.into_iter().flatten().map(|waiter| waiter.request).collect()
     }
 
-    /// How many permits of `key` to keep, when some are idle: at once when others wait for them,
-    /// else after a moment. To be called before the key is reported. `waits`: the request is still
-    /// open.
+    /// Returns how many permits of `key` to keep if some should be returned. Idle permits are
+    /// returned immediately if other nodes are waiting, and otherwise after a delay. Call this
+    /// before reporting the key. `waits` returns whether a request is still pending.
     pub fn permits_to_keep(
         &mut self,
         now: Instant,
@@ -313,8 +313,8 @@ impl Borrower {
         None
     }
 
-    /// The reports of `key`, of which this node has `usage`, to its owner and the
-    /// backup, when any are due. `quiet`: the node does not answer.
+    /// Returns the reports for `key` that are due to its primary and backup. `usage` is the local
+    /// usage, and `quiet` returns whether a node is unresponsive.
     pub fn report(
         &mut self,
         now: Instant,
@@ -407,8 +407,8 @@ impl Borrower {
         reports
     }
 
-    /// Receives a grant of `owner`; `None` when this node has no claim on `key` (any more), or
-    /// `owner` is not its owner to this node.
+    /// Applies a grant from `owner`. Returns `None` if this node has no claim on `key`, or does not
+    /// consider `owner` to be one of the key's owners.
     pub fn receive(
         &mut self,
         now: Instant,
@@ -419,8 +419,8 @@ impl Borrower {
     ) -> Option<GrantResult> {
         let claim = self.claims.get_mut(&key)?;
         let i = claim.owners.iter().position(|known| *known == Some(owner))?;
-        // The owner has a life, or a report, that never was: datagrams can be forged. It would take
-        // this node's reports for old ones, so a later life begins.
+        // A forged datagram can give the owner a life or sequence number that this node never sent.
+        // The owner would then discard real reports as stale, so start a later life.
         let reported = (claim.life, claim.last.seq);
         if (grant.life, grant.seq) > reported && grant.life.max(grant.seq) < FORGED {
             self.seq = self.seq.max(grant.life).max(grant.seq) + 1;
@@ -458,8 +458,8 @@ impl Borrower {
             claim.promised_until = Some(now + PROMISED_FOR);
             result.granted.push(waiter.request);
         }
-        // A request that came after the report that the owner answers may still get a permit. An
-        // owner that does not lend for now sends neither `full` nor `tight`.
+        // A request that arrived after the acknowledged report may still get a permit. An owner
+        // that has suspended lending sends neither `full` nor `tight`.
         let refused = |waiter: &Waiter| {
             let long = now.saturating_duration_since(waiter.since) >= claim.contested;
             waiter.after < grant.seq && (grant.full || grant.tight && long)
@@ -470,19 +470,19 @@ impl Borrower {
         Some(result)
     }
 
-    /// Whether others wait for `key`, when that has changed since the last call.
+    /// Returns whether other nodes are waiting for `key`, if that changed since the last call.
     pub fn eager_change(&mut self, key: CapKey) -> Option<bool> {
         let claim = self.claims.get_mut(&key)?;
         let eager = claim.eager_until.is_some();
         (std::mem::replace(&mut claim.store_eager, eager) != eager).then_some(eager)
     }
 
-    /// The cap of a key that is claimed.
+    /// Returns the limit of a claimed key.
     pub fn cap(&self, key: CapKey) -> Option<u32> {
         self.claims.get(&key).map(|claim| claim.cap)
     }
 
-    /// The report to an owner that lends permits of a key on which this node has no claim.
+    /// Returns a zero report, for an owner that lends permits of a key this node has no claim on.
     pub fn empty_report(&mut self) -> HolderReport {
         self.seq += 1;
         HolderReport { life: self.seq, seq: self.seq, ..Claim::new(0, 0).last }
@@ -493,7 +493,7 @@ impl Borrower {
         self.claims.contains_key(&key)
     }
 
-    /// Keys with a claim.
+    /// Returns the number of claimed keys.
     pub fn len(&self) -> usize {
         self.claims.len()
     }

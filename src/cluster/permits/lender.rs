@@ -1,8 +1,8 @@
-//! The owner's side of permits: how many of a key each holder has, and which holder gets the next.
+//! The owner's side of permits: tracks each holder's permits per key and allocates free permits.
 //!
-//! A holder that needs permits gets them as long as the sum of what is lent stays within the cap;
-//! spare ones are given in small parts. When there are none left, holders that may have more than
-//! they use are asked to give them back; *full* is the answer when none has any to spare.
+//! A holder receives the permits it needs while the total on loan stays within the limit. Spare
+//! permits are granted in small amounts. When none are left, the owner recalls permits from holders
+//! that may have unused ones. It replies *full* if no holder has any to spare.
 
 use std::collections::HashMap;
 use std::time::Instant;
@@ -11,25 +11,25 @@ use super::{FORGED, Grant, HolderReport, TIGHT};
 use crate::base::Actor;
 use crate::traffic::CapKey;
 
-/// Most keys; reports of more are not answered.
+/// Maximum number of keys. Reports for further keys get no response.
 pub const MOST_KEYS: usize = 1 << 19;
-/// A permit that came free is reported within this time, milliseconds: until then no holder is
-/// answered *full*, and reports again.
+/// Milliseconds within which a released permit is reported. A holder does not get a *full* reply
+/// until it has waited this long, and repeats its report in the meantime.
 const LATE: u64 = 4;
-/// A need that was not repeated is forgotten.
+/// Milliseconds after which a need expires unless it is reported again.
 const FRESH: u64 = 300;
-/// A recall is repeated after so long.
+/// Milliseconds between retransmissions of a recall.
 const RECALL_AGAIN: u64 = 6;
-/// A recall is given up after so long.
+/// Milliseconds after which a recall times out.
 const RECALL_FOR: u64 = 50;
-/// A holder whose recall was given up is not asked again for so long.
+/// Milliseconds before a holder is recalled again after a recall timed out.
 const RECALL_PAUSE: u64 = 500;
-/// A holder that gives back at once is relied on to do so for so long.
+/// Milliseconds for which an eager holder is trusted to return permits without a recall.
 const RELIED_ON: u64 = 1500;
-/// Rows without permits stay for so long, so that late reports are recognized as such.
+/// Milliseconds for which an empty row is kept, so that delayed reports are recognized as stale.
 const EMPTY_ROW_KEPT: u64 = 5_000;
-/// Rows without a report for so long are removed, whatever they hold: holders report all they have
-/// every [`super::borrower::REFRESH`].
+/// Milliseconds without a report after which a row is removed even if it has permits. Holders
+/// report all their permits every [`super::borrower::REFRESH`].
 const LOST: u64 = 120_000;
 
 /// The permits of all keys that this node owns or backs up.
@@ -37,13 +37,13 @@ const LOST: u64 = 120_000;
 pub struct Lender {
     began: Instant,
     keys: HashMap<CapKey, KeyEntry>,
-    /// Rows by holder.
+    /// Number of rows per holder.
     holders: HashMap<Actor, usize>,
     /// Counters since start.
     pub counts: LenderCounts,
 }
 
-/// The part of each cap that may be lent.
+/// The fraction of each limit that may be lent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Part {
     /// Number of nodes whose even shares may be lent.
@@ -53,7 +53,7 @@ pub struct Part {
 }
 
 impl Part {
-    /// The whole cap.
+    /// The entire limit.
     pub const WHOLE: Part = Part { nodes: 1, of: 1 };
 
     fn cap(self, cap: u32) -> u64 {
@@ -61,16 +61,16 @@ impl Part {
     }
 }
 
-/// Since start.
+/// Cumulative counters since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LenderCounts {
     /// Permits lent.
     pub lent: u64,
-    /// Holders asked to give back.
+    /// Recalls started.
     pub recalled: u64,
-    /// Times that a holder was answered that a key is full.
+    /// Replies that reported a key as full.
     pub full: u64,
-    /// Keys for which there was no room.
+    /// Reports dropped because the key table was full.
     pub crowded: u64,
 }
 
@@ -79,11 +79,11 @@ struct KeyEntry {
     rows: Vec<HolderRow>,
     /// All holders are known.
     complete: bool,
-    /// When a holder last had to go without.
+    /// When a holder's need last went unmet.
     tight: Option<u64>,
 }
 
-/// One holder of a key. Times are milliseconds since the lender began.
+/// One holder of a key. Times are in milliseconds since the lender was created.
 #[derive(Debug)]
 struct HolderRow {
     holder: Actor,
@@ -97,13 +97,13 @@ struct HolderRow {
     given: u32,
     taken: u32,
     reported_at: u64,
-    /// Since when it needs more than it has.
+    /// When the holder started to need more permits than it has.
     needy_since: Option<u64>,
-    /// When it was last asked to give back; 0: never.
+    /// When the last recall was sent, or 0 if none was.
     recalled_at: u64,
-    /// Since when it has not answered that.
+    /// When the current unacknowledged recall started.
     recalled_since: Option<u64>,
-    /// When it was last answered that the key is tight; 0: never.
+    /// When the holder was last notified that the key is tight, or 0 if it never was.
     tight_sent_at: u64,
     eager: bool,
 }
@@ -130,7 +130,7 @@ impl HolderRow {
         }
     }
 
-    /// Permits that it holds or may come to hold.
+    /// Returns the permits that the holder has, plus those in flight to it.
     fn lent(&self) -> u32 {
         self.held.saturating_add(self.given.wrapping_sub(self.taken))
     }
@@ -155,7 +155,7 @@ impl KeyEntry {
 }
 
 impl Lender {
-    /// An empty one.
+    /// Creates an empty lender.
     pub fn new(now: Instant) -> Self {
         Lender {
             began: now,
@@ -165,13 +165,13 @@ impl Lender {
         }
     }
 
-    /// Milliseconds since it began, never 0.
+    /// Returns the milliseconds since the lender was created. The result is never 0.
     fn ms(&self, now: Instant) -> u64 {
         now.saturating_duration_since(self.began).as_millis() as u64 + 1
     }
 
-    /// Receives a report of `holder`; `None` when there is no room for the key, or the report is of
-    /// a life before the one that is known, or of one that cannot be.
+    /// Applies a report from `holder`. Returns `None` if there is no room for the key, if the
+    /// report belongs to an earlier life, or if its numbers are implausibly high.
     pub fn receive(
         &mut self,
         now: Instant,
@@ -206,7 +206,7 @@ impl Lender {
         if report.life > row.life {
             (row.life, row.given, row.taken) = (report.life, report.taken, report.taken);
         }
-        // This node cannot have given less than was taken: it has forgotten.
+        // A holder cannot take more than was granted, so this node must have lost its record.
         if (report.taken.wrapping_sub(row.given) as i32) > 0 {
             row.given = report.taken;
         }
@@ -220,9 +220,9 @@ impl Lender {
         Some(())
     }
 
-    /// Lends permits of `key`, first come, first served; `from`, whose report came just now, is
-    /// answered in any case. `nodes` share the caps, of which no more than `part` is lent. Only the
-    /// node that answers for the key may do this.
+    /// Lends permits of `key` in FIFO order. `from` has just reported and always gets a reply.
+    /// `nodes` is the number of nodes that share the limit, and at most `part` of the limit is
+    /// lent. Only the node responsible for the key may call this.
     pub fn lend(
         &mut self,
         now: Instant,
@@ -298,7 +298,7 @@ impl Lender {
                 continue;
             }
             match row.recalled_since {
-                // It does not answer: other holders do not wait for it any longer.
+                // The recall timed out, so other holders stop waiting for this holder.
                 Some(since) if since + RECALL_FOR <= ms => {
                     if since + RECALL_FOR + RECALL_PAUSE <= ms {
                         row.recalled_since = None;
@@ -317,7 +317,7 @@ impl Lender {
         if !pending {
             for i in unmet {
                 let row = &mut entry.rows[i];
-                // The report of a permit that came free just now may be on its way.
+                // The report of a permit that was just released may still be in flight.
                 if row.needy_since.is_some_and(|since| since + LATE > ms) {
                     continue;
                 }
@@ -329,7 +329,7 @@ impl Lender {
         out
     }
 
-    /// An answer to `holder` that gives nothing.
+    /// Returns a reply to `holder` that grants no additional permits.
     pub fn acknowledge(&mut self, key: CapKey, holder: Actor) -> Option<Grant> {
         Some(self.keys.get_mut(&key)?.row(holder)?.grant(false))
     }
@@ -346,8 +346,7 @@ impl Lender {
         }
     }
 
-    /// Keys may have other owners from now on: only of those that are `still` this node's are all
-    /// holders known.
+    /// Handles a change of owners. A key stays complete only if this node `still` owns it.
     pub fn owners_changed(&mut self, still: impl Fn(CapKey) -> bool) {
         for (key, entry) in &mut self.keys {
             entry.complete = entry.complete && still(*key);
@@ -360,8 +359,8 @@ impl Lender {
         rows.iter().map(|row| (row.holder, row.lent())).filter(|(_, lent)| *lent > 0).collect()
     }
 
-    /// Merges what a former owner of `key` had `lent`, or one that stood in for this node. Until the
-    /// holder reports again, the higher number counts.
+    /// Merges the loans of a previous owner of `key`, or of a backup that acted for this node. The
+    /// higher count applies until the holder reports again.
     pub fn merge_records(&mut self, now: Instant, key: CapKey, lent: &[(Actor, u32)]) {
         let ms = self.ms(now);
         let Some(entry) = self.keys.get_mut(&key) else { return };
@@ -385,7 +384,7 @@ impl Lender {
         self.holders.keys().copied().collect()
     }
 
-    /// Forgets `holder`: what was lent to it comes back. Returns the keys for which others wait.
+    /// Removes `holder` and reclaims its permits. Returns the keys on which other holders wait.
     pub fn forget(&mut self, holder: Actor) -> Vec<CapKey> {
         if self.holders.remove(&holder).is_none() {
             return Vec::new();
@@ -402,7 +401,7 @@ impl Lender {
         wanted
     }
 
-    /// Removes rows that hold nothing, and those without reports.
+    /// Removes expired empty rows, and rows whose holder has stopped reporting.
     pub fn expire(&mut self, now: Instant) {
         let ms = self.ms(now);
         let holders = &mut self.holders;
@@ -420,18 +419,18 @@ impl Lender {
             });
             !entry.rows.is_empty()
         });
-        // Room for a flood is given back after it.
+        // Release the memory after a flood of keys.
         if self.keys.capacity() > 4 * self.keys.len().max(1024) {
             self.keys.shrink_to(2 * self.keys.len());
         }
     }
 
-    /// Keys with a row.
+    /// Returns the number of tracked keys.
     pub fn keys(&self) -> usize {
         self.keys.len()
     }
 
-    /// Permits that are lent, of all keys together.
+    /// Returns the total permits on loan across all keys.
     #[cfg(test)]
     pub fn lent_in_all(&self) -> u64 {
         self.keys.values().map(KeyEntry::lent).sum()

@@ -1,4 +1,4 @@
-//! Permits for connections under caps over the cluster, lent by a key's owner.
+//! Connection permits for cluster-wide limits. Each key's owner lends them to the other nodes.
 //!
 //! ```text
 //!   holder (Borrower)                           owner (Lender), and its backup
@@ -6,20 +6,20 @@
 //!   held += given - taken ◀── Grant ─────────── Σ lent ≤ cap, or nothing is given
 //! ```
 //!
-//! Both ends send numbers that only grow, or that are replaced under a running number, so that
-//! datagrams which are lost, doubled or reordered harm nothing: `given` counts what the owner ever
-//! gave to this holder, `taken` what the holder took of it, and between the two a permit counts as
-//! lent. A holder lowers `held` first and reports then. So the permits that all nodes hold are
-//! never more than the cap, as long as one node owns a key.
+//! Both ends send values that are either cumulative or ordered by a sequence number, so lost,
+//! duplicated and reordered datagrams are harmless. `given` counts all permits that the owner has
+//! granted to a holder, and `taken` counts the permits that the holder has accepted. The difference
+//! counts as lent. A holder lowers `held` before it reports. The permits held across all nodes
+//! therefore never exceed the limit, as long as a key has a single owner.
 //!
-//! Only a key's owner refuses connections: by `full`, or by `tight` for longer than permits take to
-//! come back. An owner that is dead, or does not know yet what was lent, sends neither; then a
-//! holder waits for the node that takes its place, and helps itself within its even share only when
-//! there is none.
+//! Only a key's owner causes connections to be rejected, by sending `full`, or by sending `tight`
+//! for longer than a recall takes. An owner that has failed, or does not yet know the existing
+//! loans, sends neither. The holder then waits for the replacement owner, and falls back to its
+//! equal share only if there is none.
 //!
-//! A *life* is the time in which a holder reports a key to the same owner and backup: when the key
-//! gets another owner, or was forgotten meanwhile, a new life begins, what is held is reported anew,
-//! and datagrams of the old life that are still under way are void.
+//! A *life* is a period during which a holder reports a key to the same primary and backup. A new
+//! life starts when the owners change or the claim is recreated. The holder then reports its
+//! permits again, and datagrams from the previous life are ignored.
 
 pub mod borrower;
 pub mod lender;
@@ -29,56 +29,56 @@ use std::time::Duration;
 
 pub(super) use self::protocol::PermitProtocol;
 
-/// A failed node's permits stay lent for so long: it may only be cut off, and serve on.
+/// How long a failed node's permits stay on loan. It may still be serving behind a partition.
 pub const HOLD: Duration = Duration::from_secs(5);
-/// So long after members came or went, a new owner of a key pulls its records from the nodes that
-/// may have owned it before.
+/// For this long after a membership change, a key's new owner pulls the key's records from the
+/// nodes that may have owned it before.
 pub const SETTLE: Duration = Duration::from_secs(3);
-/// A key for which a connection was refused, or had to wait, is tight for so long: no node holds
-/// more permits than it uses.
+/// How long a key stays tight after a connection was rejected or had to wait. While a key is tight,
+/// no node holds more permits than it uses.
 pub const TIGHT: Duration = Duration::from_secs(2);
-/// No running number comes near it. A datagram that has one above was forged, and is ignored: else
-/// true ones would count as late for ever.
+/// Upper bound for sequence numbers. A datagram that reaches it is forged and is ignored, because
+/// genuine datagrams would otherwise appear stale forever.
 const FORGED: u64 = 1 << 62;
 
 /// A holder's report of one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HolderReport {
-    /// Number of the life: grows with each.
+    /// The life number, which increases with every life.
     pub life: u64,
-    /// Running number of the report.
+    /// The report's sequence number.
     pub seq: u64,
-    /// Connections.
+    /// Open connections.
     pub used: u32,
-    /// Permits, those in use included.
+    /// Permits held, including those in use.
     pub held: u32,
-    /// Permits for connections that are there or wait.
+    /// Permits needed for open and waiting connections.
     pub needed: u32,
-    /// Those, and some to spare.
+    /// Permits needed, plus spare permits.
     pub wanted: u32,
-    /// The cap, as the holder has it configured.
+    /// The limit as configured on the holder.
     pub cap: u32,
-    /// Permits that it took, of all that this owner gave in this life.
+    /// Cumulative permits accepted from this owner in this life.
     pub taken: u32,
-    /// It gives back at once all permits that come free.
+    /// The holder returns permits as soon as they are released.
     pub eager: bool,
-    /// It takes the primary for dead.
+    /// The holder suspects that the primary has failed, and requests permits from the backup.
     pub instead: bool,
 }
 
-/// An owner's answer to a holder of one key.
+/// An owner's response to a holder of one key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Grant {
-    /// Of the holder's last report.
+    /// The life number of the holder's last report.
     pub life: u64,
-    /// Of the holder's last report.
+    /// The sequence number of the holder's last report.
     pub seq: u64,
-    /// Permits given in this life, all together.
+    /// Cumulative permits granted in this life.
     pub given: u32,
-    /// There are no more.
+    /// No more permits are available.
     pub full: bool,
-    /// Others wait: give back all permits that come free.
+    /// Other holders are waiting, so permits must be returned as soon as they are released.
     pub tight: bool,
-    /// And report at once.
+    /// The holder must report immediately.
     pub recall: bool,
 }

@@ -1,5 +1,5 @@
-//! Rotation of the secrets of session tickets: when a new one is made, by which node, and which of
-//! them seals.
+//! Rotation of session ticket secrets: when a new secret is generated, which node generates it, and
+//! which secret encrypts.
 //!
 //! ```text
 //!   epoch 7                              epoch 8                              epoch 9
@@ -8,11 +8,11 @@
 //!                  8's is made and sent                 9's is made and sent
 //! ```
 //!
-//! Epochs follow the wall clock. The next epoch's secret is made half an epoch ahead, so that
-//! clocks that differ by minutes do no harm: when the first node seals by it, all nodes have it.
-//! Its maker follows from the members: the first in an order that each epoch shuffles; the others
-//! wait for it, each longer than the one before. Should two be made all the same, all nodes seal by
-//! the one with the smaller id, and all open both.
+//! Epochs follow the wall clock. The next epoch's secret is generated half an epoch ahead, so all
+//! nodes have it before any node uses it, even with minutes of clock skew. The members are ranked
+//! in an order that changes every epoch, and the first generates the secret. Each lower rank waits
+//! longer before generating it instead. If two secrets are generated anyway, all nodes encrypt with
+//! the secret that has the smaller ID, and decrypt with both.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,41 +22,41 @@ use crate::base::NodeId;
 use crate::base::id::stable_hash;
 use crate::net::tls::{TICKET_LIFETIME, TicketSecret, TicketSet};
 
-/// Most secrets of one epoch; of more, those with the smallest ids are kept, on every node the
-/// same.
+/// Maximum secrets per epoch. The secrets with the smallest IDs are kept, so all nodes keep the
+/// same set.
 pub const MOST_PER_EPOCH: usize = 32;
-/// A secret that is received in its own epoch does not seal before it was known this long: the
-/// other nodes shall receive it first.
+/// Delay before a secret received during its own epoch is used for encryption, so that the other
+/// nodes receive it first.
 pub const SETTLE: Duration = Duration::from_secs(10);
-/// A node without a secret to seal by waits this long for the cluster's before it makes one.
+/// How long a node without a current secret waits for the cluster's before generating its own.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// Each node in the order waits longer than the one before by this.
+/// Additional wait per rank before a missing secret is generated.
 const STAGGER: Duration = Duration::from_secs(2);
-/// Most places in the order that add to the wait.
+/// Maximum rank that adds to the wait.
 const MOST_WAITED: u32 = 20;
-/// The wait for the next epoch's secret, per node before in the order, is this part of an epoch:
-/// five minutes, more than clocks differ.
+/// Each rank waits an additional `1 / PARTS` of an epoch before generating the next epoch's secret.
+/// This is five minutes, which exceeds the expected clock skew.
 const PARTS: u32 = 72;
 
-/// A source of secret random bytes, which fills a slice; `false`: there are none just now.
+/// Fills a slice with secure random bytes. Returns `false` if none are currently available.
 pub type RandomSource = Arc<dyn Fn(&mut [u8]) -> bool + Send + Sync>;
 
-/// The system's.
+/// Returns the system's random source.
 pub fn system_random() -> RandomSource {
     Arc::new(|bytes| aws_lc_rs::rand::fill(bytes).is_ok())
 }
 
-/// This node's place in the order of those that could make a secret.
+/// This node's rank among the nodes that could generate a secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MakerRank {
     /// There are no other nodes.
     Alone,
-    /// So many nodes come before it.
+    /// The number of nodes ranked ahead of this node.
     Behind(u32),
 }
 
-/// How many of `nodes` come before `own` when a secret of `epoch` is to be made: rendezvous
-/// hashing, so that all nodes agree which is first, and each is in turn.
+/// Returns how many of `nodes` rank ahead of `own` for generating the secret of `epoch`. Rendezvous
+/// hashing gives all nodes the same order, and varies it between epochs.
 pub fn rank(epoch: u64, own: NodeId, nodes: impl Iterator<Item = NodeId>) -> u32 {
     let score = |node: NodeId| (stable_hash(epoch, &node.0.to_be_bytes()), node);
     nodes.filter(|node| score(*node) > score(own)).count() as u32
@@ -65,11 +65,11 @@ pub fn rank(epoch: u64, own: NodeId, nodes: impl Iterator<Item = NodeId>) -> u32
 /// Result of merging a peer's secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MergeResult {
-    /// It is kept.
+    /// The secret was stored.
     New,
-    /// It was known, or is over, or there are too many of its epoch.
+    /// The secret is already known or expired, or its epoch has too many secrets.
     Nothing,
-    /// Of a later epoch than the next: no honest clock is there.
+    /// The secret is for an epoch after the next one, which no correct clock would produce.
     TooEarly,
 }
 
@@ -79,9 +79,9 @@ pub struct Rotation {
     span_ms: u64,
     known: BTreeMap<u64, BTreeMap<[u8; 16], KnownSecret>>,
     sealing: Option<Sealing>,
-    /// Since when there is no secret of the present epoch.
+    /// When the current epoch's secret was first found to be missing.
     missing_since: Option<u64>,
-    /// Since when there is one.
+    /// When the current epoch's secret was first found to be present.
     present_since: Option<u64>,
 }
 
@@ -99,8 +99,8 @@ struct Sealing {
 }
 
 impl Rotation {
-    /// Begins with the secrets that were `left` in use before a restart; epochs last `span`,
-    /// usually [`TICKET_LIFETIME`].
+    /// Starts with the secrets that were `left` in use before a restart. `span` is the epoch
+    /// length, usually [`TICKET_LIFETIME`].
     pub fn new(unix_ms: u64, span: Duration, left: &TicketSet) -> Rotation {
         let span_ms = (span.as_millis() as u64).max(1);
         let known = BTreeMap::new();
@@ -123,12 +123,12 @@ impl Rotation {
         unix_ms / self.span_ms
     }
 
-    /// The epochs whose secrets are kept in `epoch`: the one before, itself, and the next.
+    /// Returns the epochs whose secrets are kept during `epoch`: the previous, current and next.
     pub fn window(epoch: u64) -> std::ops::RangeInclusive<u64> {
         epoch.saturating_sub(1)..=epoch.saturating_add(1)
     }
 
-    /// Merges a secret of a peer.
+    /// Merges a secret from a peer.
     pub fn merge(&mut self, unix_ms: u64, secret: TicketSecret) -> MergeResult {
         if secret.epoch > self.epoch(unix_ms).saturating_add(1) {
             return MergeResult::TooEarly;
@@ -152,8 +152,8 @@ impl Rotation {
         all.contains_key(&id)
     }
 
-    /// Forgets what is over and chooses what seals; returns the epoch whose secret this node should
-    /// make now, if any. `rank` is this node's place in the order for an epoch.
+    /// Removes expired secrets and selects the encryption secret. Returns the epoch for which this
+    /// node should generate a secret now, if any. `rank` gives this node's rank for an epoch.
     pub fn advance(&mut self, unix_ms: u64, rank: impl Fn(u64) -> MakerRank) -> Option<u64> {
         let epoch = self.epoch(unix_ms);
         self.known.retain(|of, _| Self::window(epoch).contains(of));
@@ -173,7 +173,7 @@ impl Rotation {
         if self.has(epoch + 1) {
             return None;
         }
-        // A node that has just come may not have received yet the one that there is.
+        // A node that has just joined may not have received the existing secret yet.
         let half = epoch.saturating_mul(self.span_ms).saturating_add(self.span_ms / 2);
         let from = half.max(since.saturating_add(ms(SETTLE)));
         let wait = match rank(epoch + 1) {
@@ -185,9 +185,9 @@ impl Rotation {
         (unix_ms >= from.saturating_add(wait)).then_some(epoch + 1)
     }
 
-    /// Chooses the secret that seals: of the present epoch the smallest that is settled. One that
-    /// is not settled seals only for want of a better one: the one in use, or at a start. Without
-    /// any of this epoch the one in use goes on as long as it is known.
+    /// Selects the encryption secret: the settled secret of the current epoch with the smallest ID.
+    /// If none has settled, it prefers the epoch's secret already in use, and then the smallest ID.
+    /// If the epoch has no secret, the secret in use remains selected for as long as it is kept.
     fn choose(&mut self, unix_ms: u64, epoch: u64) {
         let settle = SETTLE.as_millis() as u64;
         let in_use = self.sealing;
@@ -230,26 +230,26 @@ impl Rotation {
         self.known.get(&epoch).into_iter().flat_map(|all| all.values()).map(|known| &known.secret)
     }
 
-    /// Digest of an epoch's secrets, the same in any order; 0: there are none.
+    /// Returns an order-independent digest of an epoch's secrets, or 0 if there are none.
     pub fn digest(&self, epoch: u64) -> u64 {
         let hashes = self.of(epoch).map(|secret| stable_hash(epoch, &secret.id));
         hashes.fold(0, u64::wrapping_add)
     }
 }
 
-/// The secrets of a node without a cluster, which no other node receives.
+/// Secret rotation for a standalone node, which shares its secrets with no other node.
 pub struct LocalRotation {
     rotation: Rotation,
     random: RandomSource,
 }
 
 impl LocalRotation {
-    /// Begins with the secrets that were `left` in use before a restart.
+    /// Starts with the secrets that were `left` in use before a restart.
     pub fn new(unix_ms: u64, left: &TicketSet, random: RandomSource) -> LocalRotation {
         LocalRotation { rotation: Rotation::new(unix_ms, TICKET_LIFETIME, left), random }
     }
 
-    /// The secrets in use now; to be called every few seconds.
+    /// Returns the secrets now in use. Call this every few seconds.
     pub fn advance(&mut self, unix_ms: u64) -> TicketSet {
         while let Some(epoch) = self.rotation.advance(unix_ms, |_| MakerRank::Alone) {
             let Some(secret) = generate(&self.random, epoch) else { break };
@@ -259,7 +259,7 @@ impl LocalRotation {
     }
 }
 
-/// A new secret, if there is randomness for it.
+/// Generates a secret. Returns `None` if the random source fails.
 pub(super) fn generate(random: &RandomSource, epoch: u64) -> Option<TicketSecret> {
     let mut secret = [0; 32];
     random(&mut secret).then(|| TicketSecret::new(epoch, secret))

@@ -7,28 +7,29 @@ use crate::base::{Actor, BackendKey};
 use crate::cluster::wire::records::{HealthDigest, HealthPart, HealthRow, Record};
 use crate::health::{HealthReport, LocalVerdicts, OwnVerdict, Verdict};
 
-/// Shortest time between two digests of an unchanged version.
+/// Minimum interval between digests of an unchanged version.
 const SHORTEST: Duration = Duration::from_secs(3);
-/// Per peer, so that digests cost a node the same in a cluster of any size.
+/// Digest interval per peer, so that a node's digest traffic does not grow with the cluster.
 const PER_PEER: Duration = Duration::from_millis(300);
 /// Longest interval that a peer may announce.
 const LONGEST: Duration = Duration::from_secs(300);
-/// Digests after a change: lost parts are then pulled soon.
+/// Delays of the extra digests after a change, so that lost parts are pulled quickly.
 const REMINDERS: [Duration; 2] = [Duration::from_millis(300), Duration::from_secs(1)];
-/// Between two versions that differ in latencies alone.
+/// Minimum interval between versions that differ only in latencies.
 const DETAILS: Duration = Duration::from_secs(60);
-/// Rows in one part: 9 for the backend, 1, at most 9 for the number, three times at most 5.
+/// Maximum rows per part. A row takes at most 34 bytes: 9 for the backend, 1 for the verdict, 9 for
+/// the sequence number, and 5 for each of the other three fields.
 const ROWS_PER_PART: usize = 33;
-/// Backends taken of one observer.
+/// Maximum backends accepted from one observer.
 const MOST_BACKENDS: usize = 16_384;
 
-/// Own verdicts, on their way out.
+/// Tracks the local verdicts to send to peers.
 #[derive(Debug, Default)]
 pub(super) struct VerdictSender {
     version: u64,
     /// The verdicts of this version.
     rows: Vec<(u64, HealthReport)>,
-    /// Own verdicts as last read.
+    /// The local verdicts as last read.
     last: Vec<(BackendKey, OwnVerdict)>,
     /// This version has no verdicts, because this node does not trust its checks.
     mute: bool,
@@ -37,8 +38,8 @@ pub(super) struct VerdictSender {
 }
 
 impl VerdictSender {
-    /// Reads the own verdicts; whether there is a new version, which is to be sent in full. It has
-    /// no verdicts while `mute`.
+    /// Reads the local verdicts, and returns whether there is a new version to send in full. The
+    /// version is empty while `mute` is set.
     pub(super) fn update(&mut self, now: Instant, own: &LocalVerdicts, mute: bool) -> bool {
         self.last = own.fresh(now);
         let shared = if mute { &[][..] } else { &self.last[..] };
@@ -59,7 +60,7 @@ impl VerdictSender {
         true
     }
 
-    /// Whether a digest is due; counts it as sent.
+    /// Returns whether a digest is due, and if so marks it as sent.
     pub(super) fn digest_due(&mut self, now: Instant, peers: usize) -> bool {
         let before = self.digests_at.len();
         self.digests_at.retain(|at| *at > now);
@@ -72,23 +73,23 @@ impl VerdictSender {
         true
     }
 
-    /// Makes the next digest due at once: a peer has come.
+    /// Makes the next digest due immediately, for a peer that has just joined.
     pub(super) fn resend_soon(&mut self, now: Instant) {
         self.digests_at.push(now);
     }
 
-    /// Whether there has been a verdict at all.
+    /// Whether any version has been published.
     pub(super) fn any(&self) -> bool {
         self.version > 0
     }
 
-    /// The digest.
+    /// Returns the digest of the current version.
     pub(super) fn digest(&self, peers: usize) -> Record {
         let interval = interval(peers).as_millis() as u32;
         Record::HealthDigest(HealthDigest { version: self.version, interval })
     }
 
-    /// All verdicts, a record per datagram.
+    /// Returns all verdicts, as one record per datagram.
     pub(super) fn parts(&self, now: Instant) -> Vec<Record> {
         let rows = &self.rows[..self.rows.len().min(MOST_BACKENDS)];
         let parts = rows.len().div_ceil(ROWS_PER_PART).max(1) as u16;
@@ -106,7 +107,7 @@ impl VerdictSender {
         (0..parts).map(part).collect()
     }
 
-    /// Own verdicts as last read.
+    /// Returns the local verdicts as last read.
     pub(super) fn own(&self) -> &[(BackendKey, OwnVerdict)] {
         &self.last
     }
@@ -132,12 +133,12 @@ fn row(backend: u64, report: &HealthReport, now: Instant) -> HealthRow {
     }
 }
 
-/// The report in a row that was received at `now`.
+/// Converts a row received at `now` to a report.
 fn report(row: &HealthRow, now: Instant) -> HealthReport {
     let age = Duration::from_secs(row.age.into());
     HealthReport {
         verdict: if row.down { Verdict::Down } else { Verdict::Up },
-        // A machine's clock may have begun after the peer's verdict.
+        // The verdict may predate the start of this host's monotonic clock.
         since: now.checked_sub(age).unwrap_or(now),
         streak: row.streak,
         latency: (row.latency > 0).then(|| Duration::from_micros(row.latency.into())),
@@ -169,7 +170,7 @@ struct IncomingVersion {
 }
 
 impl VerdictReceiver {
-    /// Receives a digest; whether the observer's verdicts are to be pulled.
+    /// Applies a digest, and returns whether the observer's verdicts should be pulled.
     pub(super) fn receive_digest(
         &mut self,
         now: Instant,
@@ -182,11 +183,11 @@ impl VerdictReceiver {
         if observer.version == digest.version {
             observer.until = now + 3 * interval;
         }
-        // A digest that was overtaken by a newer version needs no pull.
+        // A digest that is older than the stored version needs no pull.
         observer.version < digest.version
     }
 
-    /// Receives a part of a version; whether that is complete now, and new.
+    /// Stores one part, and returns whether it completes a new version.
     pub(super) fn receive_part(&mut self, now: Instant, actor: Actor, part: HealthPart) -> bool {
         let most = MOST_BACKENDS.div_ceil(ROWS_PER_PART);
         let parts = usize::from(part.parts);
@@ -217,8 +218,8 @@ impl VerdictReceiver {
         true
     }
 
-    /// Forgets observers that `keep` refuses, and those whose votes have ended; whether there were
-    /// any.
+    /// Removes the observers that `keep` rejects or whose votes have expired. Returns whether any
+    /// were removed.
     pub(super) fn expire(&mut self, now: Instant, keep: impl Fn(Actor) -> bool) -> bool {
         let before = self.0.len();
         self.0.retain(|actor, observer| {
@@ -228,7 +229,7 @@ impl VerdictReceiver {
         self.0.len() != before
     }
 
-    /// All votes by backend's id.
+    /// Returns all votes by backend ID.
     pub(super) fn votes(&self) -> VotesByBackend {
         let mut all = VotesByBackend::new();
         for (actor, observer) in &self.0 {
@@ -240,7 +241,7 @@ impl VerdictReceiver {
     }
 }
 
-/// The peers' votes, by backend's id.
+/// The peers' votes by backend ID.
 pub(super) type VotesByBackend = HashMap<u64, Vec<(Actor, HealthReport)>>;
 
 impl Observer {
@@ -253,23 +254,23 @@ impl Observer {
 /// How far a node may trust its own checks of backends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum SelfDiagnosis {
-    /// As far as any other node.
+    /// The node's checks are as reliable as any other node's.
     #[default]
     Sound,
-    /// The backends that it checks are mostly down to it alone, but it checks only some: it must
-    /// check them all itself before it can tell.
+    /// Most of the backends that the node checks are down only from this node. It checks only a
+    /// subset, so it must check all backends before it can decide.
     Doubtful,
-    /// It rather than its backends is ill.
+    /// The node itself is unhealthy, rather than its backends.
     Impaired,
 }
 
-/// Diagnosis of this node: it rather than its backends is ill when more than half of the `used`
-/// backends are down to it while most of its peers find most of those up, though they had the time
-/// to find out. (A backend that dies is down to one node before it is down to the others.)
+/// Diagnoses this node. It is impaired if it finds more than half of the `used` backends down,
+/// while a majority of its peers find most of those backends up. The peers must have had time to
+/// notice, because one node always detects a backend failure before the others.
 ///
-/// A node that shares the checks has an `own` verdict on some backends only, and takes the peers'
-/// word that the others are up: it could never find half of all down. So it is in doubt, and checks
-/// everything itself, as soon as that holds for half of what it does check.
+/// A node that shares the checks has an `own` verdict on only some backends and relies on its peers
+/// for the rest, so it could never find half of all backends down. It therefore becomes doubtful,
+/// and checks every backend, once the condition is true for half of the backends it does check.
 pub(super) fn diagnose(
     now: Instant,
     own: &[(BackendKey, OwnVerdict)],
@@ -354,10 +355,10 @@ mod tests {
     fn one_bad_path_does_not_condemn_a_node_that_checks_few_backends() {
         let now = time::now();
         let up = votes(now, &[1, 2, 3], &[Verdict::Up, Verdict::Up]);
-        // The only one of three that it checks is down to it alone.
+        // The node checks one of three backends, and only this node finds it down.
         let one = [own(1, Verdict::Down, now)];
         assert_eq!(diagnose(now, &one, 3, &up), SelfDiagnosis::Doubtful);
-        // It checks all of them: the fault is that path, or this node.
+        // The node checks all three, so the failure may be limited to the path to that backend.
         let path = [own(1, Verdict::Down, now), own(2, Verdict::Up, now), own(3, Verdict::Up, now)];
         assert_eq!(diagnose(now, &path, 3, &up), SelfDiagnosis::Sound);
         let ill =

@@ -55,7 +55,7 @@ fn what_is_over_is_remembered_for_a_while_and_then_forgotten() {
     assert_eq!(store.sums(), OverrideStore::no_sums());
 }
 
-/// A node that was away while a ban was shortened and ran out must not bring the long one back.
+/// A node that was offline while a ban was shortened and expired must not restore the long ban.
 #[test]
 fn a_shorter_ban_is_remembered_as_long_as_the_one_it_replaced() {
     let start = now();
@@ -80,7 +80,7 @@ fn a_ban_keeps_its_time_from_node_to_node_without_a_common_clock() {
     let later = start + HOUR / 2;
     let row = first.row(later, &client("10.0.0.1/32")).unwrap();
     assert_eq!(row.stamp().left_ms, Some(1_800_000));
-    // The clock there may show any time.
+    // The other node's clock may have any value.
     let elsewhere = start + 1000 * HOUR;
     let mut second = store(2);
     assert!(second.merge(elsewhere, &row));
@@ -107,7 +107,7 @@ fn a_full_table_refuses_and_what_is_over_makes_room() {
     let mut store = store(1);
     let nth =
         |n: usize| OverrideKey::Client(std::net::IpAddr::from((n as u32).to_be_bytes()).into());
-    // A hundredth of them lifted.
+    // Lift 1% of the bans.
     for n in 0..MOST_BANS {
         let value = if n % 100 == 0 { OverrideValue::Lifted } else { BAN };
         store.issue(start, NOON, &nth(n), value, None).unwrap();
@@ -118,9 +118,9 @@ fn a_full_table_refuses_and_what_is_over_makes_room() {
     }
     assert_eq!(more - MOST_BANS, MOST_BANS.div_ceil(100));
     assert_eq!(store.refused(), 1);
-    // Those held can still be changed, and overrides of backends have a table of their own.
+    // Stored bans can still be changed, and backend overrides have a separate table.
     store.issue(start, NOON, &nth(1), OverrideValue::Lifted, None).unwrap();
-    // What changes or ends makes room again.
+    // Lifting a ban or letting it expire frees room.
     store.issue(start, NOON, &nth(more), BAN, Some(Duration::from_secs(60))).unwrap();
     store.issue(start, NOON, &nth(more + 1), BAN, None).unwrap_err();
     let later = start + Duration::from_secs(59);
@@ -165,7 +165,7 @@ fn two_nodes_become_equal_by_the_parts_that_differ() {
     println!("{pulls} pulls");
 }
 
-/// Nodes of version 0.1.0 pass on the drain without its cut, and may do so first.
+/// Version 0.1.0 forwards only the plain drain row, which may arrive before the closing row.
 #[test]
 fn a_drain_learns_that_it_cuts_and_never_forgets_it() {
     let (start, key) = (now(), OverrideKey::Drain(target(1)));
@@ -182,7 +182,7 @@ fn a_drain_learns_that_it_cuts_and_never_forgets_it() {
         assert_eq!(other.active(&key, start).unwrap().value, cutting);
         assert_eq!((other.digest(), other.sums()), (writer.digest(), writer.sums()));
     }
-    // A later drain without a cut is another one.
+    // A later drain that keeps connections open is a separate write.
     let gentle = OverrideValue::Drain { fingerprint: 7, cut: false };
     writer.issue(start, NOON, &key, gentle, None).unwrap();
     assert!(!writer.merge(start, &whole));
@@ -229,7 +229,7 @@ fn what_cannot_be_an_override_is_refused() {
     }
 }
 
-/// A write of a test: the node, the key, the value, and when.
+/// A test write: the node, the key, the value and the time.
 type Write = (u8, u8, u8, u64);
 
 fn writes() -> impl Strategy<Value = Vec<Write>> {
@@ -268,8 +268,8 @@ fn seen(store: &OverrideStore, now: Instant) -> Vec<(String, OverrideValue, bool
 }
 
 proptest! {
-    /// Whichever node writes what and when, and in whatever order and how often the overrides
-    /// arrive: in the end all nodes hold the same.
+    /// All nodes converge on the same overrides, regardless of the writers, the write times, and
+    /// the order and number of deliveries.
     #[test]
     fn contradictory_overrides_come_to_one_result_everywhere(
         writes in writes(),
@@ -292,7 +292,7 @@ proptest! {
         for _ in 0..2 {
             for (from, to) in [(0, 1), (2, 1), (1, 0), (1, 2), (0, 2)] {
                 let rows = stores[from].rows(start);
-                // The second time, and backwards, changes nothing.
+                // Merging the rows again in reverse order changes nothing.
                 for row in rows.iter().chain(rows.iter().rev()) {
                     stores[to].merge(start, row);
                 }

@@ -11,7 +11,7 @@ fn usage(used: u32, held: u32) -> PermitUsage {
     PermitUsage { used, held, cap: 9, ..PermitUsage::default() }
 }
 
-/// The report to the only owner.
+/// Returns the report to the only owner.
 fn report_to_owner(
     borrower: &mut Borrower,
     now: Instant,
@@ -102,7 +102,7 @@ fn a_key_is_done_with_when_the_owner_has_answered_and_leaves_nothing_behind() {
         assert_eq!(result.unwrap().granted.len(), 1);
         let later = now + PROMISED_FOR;
         borrower.permits_to_keep(later, key(n), &usage(0, 0), |_| true);
-        // What was taken is reported, though nothing is held any more.
+        // Taken permits are reported even though none are held any more.
         let report = report_to_owner(&mut borrower, later, key(n), usage(0, 0)).unwrap();
         assert_eq!((report.held, report.taken), (0, 1));
         assert!(borrower.has(key(n)), "the owner has not answered");

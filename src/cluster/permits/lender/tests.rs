@@ -14,7 +14,7 @@ fn report(seq: u64, used: u32, held: u32, needed: u32, cap: u32) -> HolderReport
     HolderReport { life, seq, used, held, needed, wanted, cap, taken, eager: true, instead: false }
 }
 
-/// Grants to all holders when `id` reports.
+/// Returns the grants to all holders that result from a report by `id`.
 fn reports(lender: &mut Lender, now: Instant, id: u64, report: HolderReport) -> Vec<(u64, Grant)> {
     lender.receive(now, KEY, node(id), &report).unwrap();
     let grants = lender.lend(now, KEY, 3, Part::WHOLE, Some(node(id)));
@@ -29,7 +29,7 @@ fn what_is_lent_is_never_more_than_the_cap_and_each_need_is_met_once() {
         let (_, grant) = grants.iter().find(|(to, _)| *to == id).unwrap();
         assert_eq!(grant.given, if id == 3 { 1 } else { 2 });
     }
-    // The same report again gives nothing more.
+    // A duplicate report is granted no additional permits.
     reports(&mut lender, now, 1, report(1, 0, 0, 2, 5));
     reports(&mut lender, now, 1, report(2, 0, 0, 2, 5));
     assert_eq!(lender.lent_in_all(), 5);
@@ -66,13 +66,13 @@ fn holders_that_may_have_permits_to_spare_are_asked_for_them_before_any_is_answe
         grants.iter().filter(|(_, grant)| grant.recall).map(|(to, _)| *to).collect();
     assert_eq!(recalled, [1]);
     assert!(grants.iter().all(|(_, grant)| !grant.full));
-    // It uses it; what may still be on its way is waited for, and then it is full.
+    // The holder is using the permit. After waiting for reports in flight, the owner replies full.
     let now = now + Duration::from_millis(1);
     let grants = reports(&mut lender, now, 1, report(3, 1, 1, 1, 1));
     assert!(grants.iter().all(|(_, grant)| !grant.full));
     let grants = reports(&mut lender, now + Duration::from_millis(5), 2, report(2, 0, 0, 1, 1));
     assert!(grants.iter().any(|(to, grant)| *to == 2 && grant.full), "{grants:?}");
-    // It gives it back: the next holder that reports gets it.
+    // The holder returns the permit, and the next holder that reports receives it.
     let now = now + Duration::from_millis(6);
     reports(&mut lender, now, 1, HolderReport { taken: 1, ..report(4, 0, 0, 0, 1) });
     let grants = reports(&mut lender, now, 2, report(3, 0, 0, 1, 1));
@@ -122,7 +122,7 @@ fn what_another_owner_lent_counts_until_the_holder_reports_again() {
     let (mut lender, now) = (Lender::new(time::now()), time::now());
     reports(&mut lender, now, 1, report(1, 0, 0, 1, 5));
     reports(&mut lender, now, 3, report(1, 4, 4, 4, 5));
-    // This owner may have stood still while the other lent.
+    // This owner may have been stalled while the other node was lending.
     lender.merge_records(now, KEY, &[(node(2), 3), (node(1), 5), (node(3), 2)]);
     let mut lent = lender.lent(KEY);
     lent.sort_unstable();

@@ -2,7 +2,7 @@ use super::*;
 
 const SPAN: u64 = TICKET_LIFETIME.as_millis() as u64;
 const SECOND: u64 = 1000;
-/// The epoch that the tests begin in.
+/// The epoch in which the tests start.
 const FIRST: u64 = 80_000;
 const AT: u64 = FIRST * SPAN;
 
@@ -10,7 +10,7 @@ fn secret(epoch: u64, number: u8) -> TicketSecret {
     TicketSecret::new(epoch, [number; 32])
 }
 
-/// Two of one epoch, the smaller id first.
+/// Returns two secrets of one epoch, ordered by ID.
 fn pair(epoch: u64) -> [TicketSecret; 2] {
     let mut pair = [secret(epoch, 1), secret(epoch, 2)];
     pair.sort_by_key(|secret| secret.id);
@@ -41,7 +41,7 @@ fn alone_there_is_a_secret_at_once_and_never_a_moment_without() {
         assert_eq!(sealing.epoch, FIRST + minute / 360, "minute {minute}");
         assert!(set.secrets.len() <= 3 && !set.shared);
         if ids.last() != Some(&id) {
-            // Its predecessor, if any, opens as long as it seals.
+            // The previous secret, if any, still decrypts while this secret encrypts.
             ids.push(id);
             assert_eq!(set.since_ms, AT + minute * 60 * SECOND);
         }
@@ -67,7 +67,7 @@ fn a_node_without_a_secret_waits_for_the_clusters_and_in_turn() {
         assert_eq!(rotation.advance(AT, behind), None);
         assert_eq!(rotation.advance(AT + due - 1, behind), None);
         assert_eq!(rotation.advance(AT + due, behind), Some(FIRST));
-        // It receives the cluster's in the last moment.
+        // The cluster's secret arrives at the last moment.
         assert_eq!(rotation.merge(AT + due, secret(FIRST, 1)), MergeResult::New);
         assert_eq!(rotation.advance(AT + due, behind), None);
         assert!(rotation.set(true).sealing.is_some(), "it seals by it at once");
@@ -98,7 +98,7 @@ fn a_node_that_has_just_come_makes_no_second_next_secret() {
     assert_eq!(rotation.advance(late, first), None);
     assert_eq!(rotation.advance(late + 10 * SECOND - 1, first), None);
     assert_eq!(rotation.advance(late + 10 * SECOND, first), Some(FIRST + 1));
-    // Nor do all of a cluster that has just come make one each.
+    // The nodes of a newly started cluster do not each generate a secret either.
     let second = |_| MakerRank::Behind(1);
     assert_eq!(rotation.advance(late + 10 * SECOND, second), None);
     assert_eq!(rotation.advance(late + 10 * SECOND + SPAN / 72, second), Some(FIRST + 1));
@@ -117,7 +117,7 @@ fn a_smaller_id_seals_only_when_all_had_the_time_to_receive_it() {
         rotation.advance(received + at * SECOND, first);
         assert_eq!(rotation.set(true).sealing, Some(seals.id), "after {at} s");
     }
-    // The other order: there is nothing to change.
+    // In the opposite order, the selected secret does not change.
     let mut rotation = empty();
     rotation.merge(AT, small.clone());
     rotation.advance(AT, first);
@@ -138,7 +138,7 @@ fn what_is_known_ahead_seals_from_the_first_moment_of_its_epoch() {
     assert_eq!(rotation.set(true).sealing, Some(secret(FIRST, 1).id));
     rotation.advance(AT + SPAN, first);
     assert_eq!(rotation.set(true).sealing, Some(small.id));
-    // The one before opens for an epoch, and is then forgotten.
+    // The previous secret decrypts for one more epoch and is then removed.
     assert_eq!(rotation.of(FIRST).count(), 1);
     rotation.advance(AT + 2 * SPAN, first);
     assert_eq!(rotation.of(FIRST).count(), 0);
@@ -169,7 +169,7 @@ fn only_secrets_of_three_epochs_are_taken_and_the_smallest_ids_of_each() {
         .rev()
         .for_each(|n| assert_ne!(other.merge(AT, secret(FIRST, n)), MergeResult::TooEarly));
     assert_eq!(rotation.of(FIRST).count(), MOST_PER_EPOCH);
-    // Whatever the order, all nodes keep the same.
+    // All nodes keep the same secrets, regardless of arrival order.
     assert_eq!(rotation.digest(FIRST), other.digest(FIRST));
     assert!(rotation.of(FIRST).eq(other.of(FIRST)));
 }
