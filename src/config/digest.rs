@@ -1,4 +1,4 @@
-//! The digest by which nodes see whether they run the same configuration.
+//! The digest that nodes compare to detect configuration drift.
 
 use aws_lc_rs::digest::{SHA256, digest as sha256};
 use serde_json::Value;
@@ -7,12 +7,13 @@ use super::file::{File, Http, INHERITED, Route};
 use crate::base::hex;
 use crate::proxy::http_plan::HttpOptions;
 
-/// SHA-256, hex, of the file with all defaults filled in and every value in one spelling, as JSON
-/// with sorted keys. Left out is what differs from node to node by its nature: workers, logs,
-/// admin, and of the cluster its addresses, the node's name, its state directory, the path of its
-/// keys (their ids are shown next to the digest) and the peers (each node lists the others). Of a
-/// rule's listeners the ports count and the addresses do not. Of a file of TLS only its presence
-/// counts, not its path: each node may have a certificate of its own.
+/// The hex SHA-256 of the configuration as JSON with sorted keys, defaults filled in and values in
+/// canonical form.
+///
+/// Node-specific settings are excluded: workers, logs, admin, and the cluster's addresses, node
+/// name, state directory, key file path (key IDs are shown next to the digest) and peers (each node
+/// lists the others). Listeners contribute their ports but not their addresses. TLS files
+/// contribute their presence but not their path, because each node may have its own certificate.
 pub(super) fn digest(file: &File) -> String {
     let canonical = canonical(file).to_string();
     let hash = sha256(&SHA256, canonical.as_bytes());
@@ -20,7 +21,7 @@ pub(super) fn digest(file: &File) -> String {
 }
 
 fn canonical(file: &File) -> Value {
-    // Only texts and numbers: nothing that JSON could refuse.
+    // The file contains only values that JSON can represent.
     let mut whole = serde_json::to_value(file).unwrap_or(Value::Null);
     leave_out(&mut whole, &["workers", "log", "access_log", "admin"]);
     if let Some(cluster) = whole.get_mut("cluster") {
@@ -42,7 +43,7 @@ fn canonical(file: &File) -> Value {
     sorted(whole)
 }
 
-/// Each node may have its files elsewhere.
+/// Removes auth file paths, which may differ between nodes.
 fn hide_auth_paths(rule: &mut Value) {
     let hide = |auth: Option<&mut Value>| {
         if let Some(auth) = auth.filter(|auth| auth.is_object()) {
@@ -55,7 +56,7 @@ fn hide_auth_paths(rule: &mut Value) {
     hide(rule.get_mut("auth"));
 }
 
-/// Everybody who sees a digest could try passwords against it.
+/// Removes passwords, because anyone who sees the digest could use it to test guesses.
 fn hide_passwords(rule: &mut Value) {
     let routes = rule["routes"].as_array_mut().into_iter().flatten();
     for section in routes.filter(|route| route.is_object()) {
@@ -64,8 +65,8 @@ fn hide_passwords(rule: &mut Value) {
     hide_paths(&mut rule["health_check"], &["password"]);
 }
 
-/// Swaps the present default of `panic_threshold` with that of version 0.1.0: a file that does not
-/// write it keeps its digest, and nodes of this version still tell the two apart.
+/// Swaps the current default of `panic_threshold` with the default of version 0.1.0. A file that
+/// omits the key keeps its digest, and the two values still produce different digests.
 fn settle_panic_threshold(rule: &mut Value) {
     let swap = |section: &mut Value| {
         if let Some(written) = section.get_mut("panic_threshold") {
@@ -80,9 +81,9 @@ fn settle_panic_threshold(rule: &mut Value) {
     swap(rule);
 }
 
-/// Leaves out of `http` and `routes` all that says what holds without it, and the keys themselves
-/// where nothing is left: released versions have neither, and come to the same digest. A key that
-/// is added there later is left out with its default just so.
+/// Removes default and inherited values from `http` and `routes`, and removes the keys themselves
+/// if nothing remains. Released versions have neither key and must compute the same digest. Keys
+/// added to these sections later are likewise omitted while they have their default.
 fn settle_http(rule: &mut Value) {
     let value = |section| serde_json::to_value(section).unwrap_or(Value::Null);
     let (mut http, mut routes) = (rule["http"].take(), rule["routes"].take());
@@ -115,14 +116,14 @@ fn settle_http(rule: &mut Value) {
     }
 }
 
-/// Leaves out what is not written, or as in `other`.
+/// Removes keys that are null or have the same value in `other`.
 fn leave_out_same(section: &mut Value, other: &Value) {
     if let Some(map) = section.as_object_mut() {
         map.retain(|key, value| !value.is_null() && other.get(key) != Some(value));
     }
 }
 
-/// Also fills in the defaults of TLS that depend on other keys of the section.
+/// Removes TLS file paths, and fills in TLS defaults that depend on other keys of the section.
 fn hide_tls_paths(rule: &mut Value) {
     if let Some(tls) = rule.get_mut("tls").filter(|tls| tls.is_object()) {
         if tls["mode"] == "terminate" && tls["min_version"].is_null() {
@@ -164,7 +165,7 @@ fn leave_out(section: &mut Value, keys: &[&str]) {
     }
 }
 
-/// `value` with sorted keys, whatever order the map of the JSON crate keeps.
+/// Sorts keys recursively, so that the result does not depend on the JSON crate's map order.
 fn sorted(value: Value) -> Value {
     match value {
         Value::Object(map) => {

@@ -1,5 +1,4 @@
-//! The `*.yaml` files of a directory, which are read in the order of their names and count as one
-//! configuration.
+//! Reads the `*.yaml` files of a directory in name order and merges them into one configuration.
 
 use std::collections::HashMap;
 use std::io::{self, Read as _};
@@ -12,15 +11,15 @@ use super::yaml::{self, MAX_BYTES, SpannedNode, Value};
 use super::{Open, file_error};
 use crate::base::text::{self, TextError};
 
-/// The files of a configuration: names and texts. One that is a single file has no name.
+/// The name and text of each file. The name is empty for a single-file configuration.
 pub(super) type Texts = Vec<(String, String)>;
 
-/// The text of the file at `path`, which takes its bytes out of `room`.
+/// Reads the file at `path` and subtracts its size from the byte budget `room`.
 pub(super) fn read(path: &Path, open: Open, room: &mut u64) -> Result<String, Fault> {
     let mut bytes = Vec::new();
     let read = open(path).and_then(|file| file.take(*room + 1).read_to_end(&mut bytes));
     read.map_err(|error| {
-        // Of a link it is not this name that is missing.
+        // For a symbolic link, report the target that cannot be read.
         if let Ok(target) = path.read_link() {
             let message =
                 format!("is a link to {}, which cannot be read: {error}", target.display());
@@ -54,7 +53,8 @@ pub(super) fn read(path: &Path, open: Open, room: &mut u64) -> Result<String, Fa
 /// Reads the directory at `path`.
 ///
 /// # Errors
-/// The faults of all files that cannot be read.
+///
+/// Returns an error for each unreadable file.
 pub(super) fn read_dir(path: &Path, open: Open) -> Result<Texts, Vec<Fault>> {
     let files = files_in(path).map_err(|error| {
         vec![file_error(format!("cannot be read: {error}"), "pass its path with `--config`")]
@@ -70,10 +70,11 @@ pub(super) fn read_dir(path: &Path, open: Open) -> Result<Texts, Vec<Fault>> {
     if errors.is_empty() { Ok(texts) } else { Err(errors) }
 }
 
-/// Parses `texts`: the tree, and the names by which its positions tell the files apart.
+/// Parses `texts` into one tree. Also returns the file names that its positions refer to.
 ///
 /// # Errors
-/// The faults of all files that are not YAML, and of keys that stand in two.
+///
+/// Returns an error for each file that is not valid YAML or repeats a key from another file.
 pub(super) fn parse(texts: &Texts) -> Result<(SpannedNode, Vec<Arc<str>>), Vec<Fault>> {
     if let [(name, text)] = &**texts
         && name.is_empty()
@@ -98,16 +99,17 @@ pub(super) fn parse(texts: &Texts) -> Result<(SpannedNode, Vec<Arc<str>>), Vec<F
     Ok((SpannedNode { position: first.position, value: Value::Map(sections.pairs) }, names))
 }
 
-/// The sections of all files, in their order.
+/// The top-level sections of all files, in order.
 #[derive(Default)]
 struct Sections {
     pairs: Vec<(SpannedNode, SpannedNode)>,
-    /// The first of each name.
+    /// The index of the first section with each name.
     by_name: HashMap<String, usize>,
 }
 
 impl Sections {
-    /// Adds those of one file: its rules to the others', everything else as the only one.
+    /// Adds the sections of one file. Rules are appended; other sections must be unique across
+    /// files.
     fn add(&mut self, tree: SpannedNode, names: &[Arc<str>]) -> Result<(), Fault> {
         let Value::Map(pairs) = tree.value else {
             return Err(yaml::error_at(
@@ -123,7 +125,7 @@ impl Sections {
             };
             let known = self.by_name.get(&name).map(|at| &mut self.pairs[*at]);
             match known.filter(|(first, _)| first.position.part != key.position.part) {
-                // Twice in one file is found with everything else.
+                // The schema check reports duplicates within one file.
                 None => {
                     self.by_name.entry(name).or_insert(self.pairs.len());
                     self.pairs.push((key, value));
@@ -136,7 +138,7 @@ impl Sections {
                         all.extend(items(value));
                     }
                 }
-                // Something to refer to, in its own file.
+                // `x_` keys only hold anchors for their own file, so they may repeat.
                 Some(_) if name.starts_with("x_") => {}
                 Some((first, _)) => {
                     let first = &names[first.position.part];
@@ -149,7 +151,7 @@ impl Sections {
     }
 }
 
-/// What a list holds, or the one value that stands for a list.
+/// The items of a list. A single value is treated as a list of one.
 fn items(node: SpannedNode) -> Vec<SpannedNode> {
     match node.value {
         Value::List(items) => items,

@@ -1,32 +1,32 @@
-//! Faults of a configuration: where, what is wrong, and how to correct it.
+//! Configuration errors, each with a location, a message and a hint.
 
 use std::fmt;
 use std::sync::Arc;
 
 use super::file_set::FileFingerprints;
 
-/// One fault, or one warning.
+/// A configuration error or warning.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
-    /// The file of a directory; `None` when the configuration is one file.
+    /// The file within a configuration directory; `None` for a single-file configuration.
     pub file: Option<Arc<str>>,
-    /// Counted from 1; `None` when the fault has no position (the file cannot be read, say).
+    /// The 1-based line; `None` if the error has no position, such as an unreadable file.
     pub line: Option<u64>,
-    /// Counted from 1, in characters.
+    /// The 1-based column, in characters.
     pub column: Option<u64>,
     /// `rules[0].backends[1].address`; empty for the file as a whole.
     pub field: String,
     /// What is wrong.
     pub message: String,
-    /// How to correct it, in the imperative.
+    /// How to fix the error, in the imperative.
     pub hint: String,
 }
 
-/// Most faults that are printed: more than anyone reads, and few enough for a log.
+/// Maximum number of errors printed, to avoid flooding the log.
 const MAX_PRINTED: usize = 200;
 
-/// All faults of a configuration, in the order of the file. Prints one line for each (of a great
-/// many, the first 200): `lb.yaml:12:5: rules[0].listen: …; write …`.
+/// All errors of a configuration, in file order. Displays up to 200 errors, one per line:
+/// `lb.yaml:12:5: rules[0].listen: …; write …`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Faults {
     file: String,
@@ -35,13 +35,13 @@ pub struct Faults {
 }
 
 impl Faults {
-    /// The faults of `file` (its path as given by the user), sorted by position.
+    /// Sorts the errors by position. `file` is the path as given by the user.
     pub fn new(file: impl Into<String>, mut all: Vec<Fault>) -> Self {
         all.sort_by(|a, b| a.place().cmp(&b.place()));
         Faults { file: file.into(), all, fingerprints: FileFingerprints::default() }
     }
 
-    /// The same faults, with the files that were read for the configuration.
+    /// Attaches the fingerprints of the files that were read during loading.
     pub(super) fn with_fingerprints(self, fingerprints: FileFingerprints) -> Self {
         Faults { fingerprints, ..self }
     }
@@ -51,27 +51,27 @@ impl Faults {
         self.all.iter_mut().for_each(change);
     }
 
-    /// The files that the configuration names, as they were read: the correction may be made there.
+    /// Fingerprints of the referenced files. A change to one of them may fix the errors.
     pub fn fingerprints(&self) -> &FileFingerprints {
         &self.fingerprints
     }
 
-    /// The file as the user named it.
+    /// The configuration path as given by the user.
     pub fn file(&self) -> &str {
         &self.file
     }
 
-    /// Each fault, in the order of the file.
+    /// Iterates over the errors in file order.
     pub fn iter(&self) -> std::slice::Iter<'_, Fault> {
         self.all.iter()
     }
 
-    /// How many there are; never 0 in an `Err`.
+    /// The number of errors; never 0 in an `Err`.
     pub fn len(&self) -> usize {
         self.all.len()
     }
 
-    /// Whether there is none.
+    /// Whether there are no errors.
     pub fn is_empty(&self) -> bool {
         self.all.is_empty()
     }
@@ -104,13 +104,13 @@ impl fmt::Display for Faults {
 }
 
 impl Fault {
-    /// By which faults are sorted.
+    /// The sort key.
     pub(super) fn place(&self) -> (Option<&str>, Option<u64>, Option<u64>) {
         (self.file.as_deref(), self.line, self.column)
     }
 
-    /// The fault with the name of its file before it, as [`Faults`] prints it; `file` is the
-    /// configuration as the user named it.
+    /// Formats the error with its file name, as [`Faults`] does. `file` is the configuration path
+    /// as given by the user.
     pub fn in_file(&self, file: &str) -> String {
         struct In<'a>(&'a Fault, &'a str);
         impl fmt::Display for In<'_> {
@@ -140,7 +140,7 @@ impl Fault {
     }
 }
 
-/// What is wrong with one value and how to correct it, before its position is known.
+/// An error message and hint that do not have a position yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Problem {
     pub(super) message: String,
@@ -159,7 +159,7 @@ impl fmt::Display for Problem {
     }
 }
 
-/// `text` quoted for a message: without control characters, and short.
+/// Quotes `text` for a message, escaping control characters and truncating long values.
 pub(super) fn quote(text: &str) -> String {
     const MAX: usize = 60;
     let mut shown: String = text.chars().take(MAX).flat_map(char::escape_debug).collect();

@@ -1,8 +1,8 @@
-//! The file as written: one type per section, with the default of each key. The only module that
-//! uses serde_yaml.
+//! The deserialized configuration file: one type per section, with the default of each key. This is
+//! the only module that uses `serde_yaml`.
 //!
-//! Sections that are enabled by being written: a `rate_limit:`, `bandwidth_limit:`, `tls:`,
-//! `backend_tls:` or `cluster:` without `enabled` is enabled.
+//! A `rate_limit:`, `bandwidth_limit:`, `tls:`, `backend_tls:` or `cluster:` section that is
+//! present is enabled unless it sets `enabled: false`.
 
 mod auth;
 mod compression;
@@ -32,7 +32,7 @@ pub(super) use http::*;
 pub(super) use limits::*;
 pub(super) use pool::*;
 pub(super) use rule::*;
-/// What the check against the schema returns.
+/// The output types of the schema check.
 pub(super) use serde_yaml::{Mapping, Number, Value as Yaml};
 pub(super) use sticky::*;
 pub(super) use tls::*;
@@ -54,22 +54,23 @@ impl<T: ConfigScalar> Serialize for Scalar<T> {
     }
 }
 
-/// Whether YAML takes `text` for a text, and for nothing else, without quotes.
+/// Whether YAML always parses `text` as a string when it is unquoted.
 pub(super) fn is_plain_text(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_./-".contains(&byte))
         && text.starts_with(|first: char| first != '-')
         && serde_yaml::from_str::<Yaml>(text).is_ok_and(|read| read == text)
 }
 
-/// A list; a refused item is `None`, so that the others keep their index.
+/// A list in which rejected items are `None`, so that the others keep their index.
 pub(super) type Items<T> = Vec<Option<T>>;
 
-/// The items that were not refused.
+/// The items that were not rejected.
 pub(super) fn values<T: Clone>(items: &Items<Scalar<T>>) -> Vec<T> {
     items.iter().flatten().map(|item| item.0.clone()).collect()
 }
 
-/// One item is written as itself and none as null, as before there could be more.
+/// Serializes one item as itself and no items as null, for compatibility with versions in which the
+/// key took a single value.
 fn single_or_list<T: Serialize, S: Serializer>(items: &Items<T>, to: S) -> Result<S::Ok, S::Error> {
     let written: Vec<&T> = items.iter().flatten().collect();
     match &*written {
@@ -121,8 +122,8 @@ impl Default for File {
 }
 
 impl File {
-    /// Deserializes a clean value. Everything that the schema accepts fits; an error means that the
-    /// schema and these types differ.
+    /// Deserializes the output of the schema check. An error means that the schema and these types
+    /// disagree.
     pub(super) fn take(checked: Yaml) -> Result<File, String> {
         let file = File::deserialize(&checked).map_err(|error| error.to_string())?;
         Ok(File { written: checked, ..file.without_disabled() })
@@ -133,18 +134,18 @@ impl File {
         File { rules: Vec::new(), written: Yaml::Null, ..self.clone() }
     }
 
-    /// `checked` as the types of the file write it: with the default of every key that has one.
+    /// Round-trips `checked` through the file types to fill in defaults.
     pub(super) fn fill(checked: Yaml) -> Result<Yaml, String> {
         let file = serde_yaml::from_value::<File>(checked).map_err(|error| error.to_string())?;
         serde_yaml::to_value(&file).map_err(|error| error.to_string())
     }
 
-    /// What holds where an HTTP rule has no `http:`.
+    /// The defaults for an HTTP rule without `http:`.
     pub(super) fn http_defaults() -> Option<Yaml> {
         serde_yaml::to_value(Http::from(HttpOptions::default())).ok()
     }
 
-    /// The file without its disabled sections, which count as not written.
+    /// Removes disabled sections, which are treated as absent.
     fn without_disabled(mut self) -> File {
         self.cluster = self.cluster.filter(|cluster| cluster.enabled);
         for rule in self.rules.iter_mut().flatten() {
@@ -158,7 +159,7 @@ impl File {
             rule.compression = rule.compression.take().filter(|compression| compression.enabled);
             for route in rule.routes.iter_mut().flatten() {
                 settle_limits(&mut route.rate_limit);
-                // Switched off, it still has a meaning where the rule has one.
+                // A disabled `auth` is kept if it overrides the rule's `auth`.
                 route.auth = match route.auth.take() {
                     Some(auth) if !auth.enabled => rule.auth.as_ref().map(|_| Auth::off()),
                     own => own,
@@ -181,7 +182,7 @@ impl File {
     }
 }
 
-/// Drops those that are disabled, and has the others in one spelling.
+/// Removes disabled limits and normalizes the others.
 fn settle_limits(limits: &mut Items<RateLimit>) {
     for limit in limits {
         *limit = limit.take().filter(|limit| limit.enabled && limit.kind != Some(LimitKind::None));
@@ -199,7 +200,7 @@ fn tls_of_backends<'a>(backends: impl Iterator<Item = &'a mut Option<Backend>>, 
     }
 }
 
-/// `own`, unless it is disabled: then it still has a meaning where there is TLS without it.
+/// Removes a disabled `own`, unless it overrides TLS that would otherwise apply (`by_tls`).
 fn enabled_tls(own: Option<BackendTls>, by_tls: bool) -> Option<BackendTls> {
     match own {
         Some(tls) if tls.enabled => Some(tls),

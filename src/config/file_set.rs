@@ -1,4 +1,4 @@
-//! The watcher of several files that belong together: a certificate and its key, say.
+//! Watches a set of related files, such as a certificate and its key.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::{self, Read as _};
@@ -18,7 +18,7 @@ impl FileFingerprints {
         self.0.entry(file.to_owned()).or_insert_with(|| fingerprint(file));
     }
 
-    /// Watches one of them since then.
+    /// Watches `file` for changes since its fingerprint was recorded.
     pub(super) fn watch(&self, file: &Path) -> FileWatcher {
         FileWatcher::since(file, self.0.get(file).copied().flatten())
     }
@@ -28,10 +28,11 @@ impl FileFingerprints {
         files.iter().any(|file| self.0.contains_key(file))
     }
 
-    /// What the files hold; `None` when one has changed since it was read for the configuration.
+    /// Reads the files. Returns `None` if any has changed since the configuration was loaded.
     ///
     /// # Errors
-    /// One cannot be read.
+    ///
+    /// Fails if a file cannot be read.
     pub fn contents(&self) -> io::Result<Option<BTreeMap<PathBuf, Vec<u8>>>> {
         let mut contents = BTreeMap::new();
         for (file, seen) in &self.0 {
@@ -45,24 +46,24 @@ impl FileFingerprints {
         Ok(Some(contents))
     }
 
-    /// Whether there is none.
+    /// Whether the set is empty.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 }
 
-/// Polls for which changed files that are stable wait for others that still change.
+/// Maximum number of polls for which stable changes wait for files that are still changing.
 const MAX_POLLS: u32 = 10;
 
 /// Watches a changing set of files.
 #[derive(Debug)]
 pub struct FileSetWatcher {
-    /// Each file as it was last reported; `None`: not yet.
+    /// The last reported state of each file; `None` if it has not been reported yet.
     reported: HashMap<PathBuf, Option<FileState>>,
     period: Duration,
 }
 
-/// A file's fingerprint; `None`: it is missing.
+/// A file's fingerprint, or `None` if the file is missing.
 type FileState = Option<Fingerprint>;
 
 impl Default for FileSetWatcher {
@@ -72,8 +73,8 @@ impl Default for FileSetWatcher {
 }
 
 impl FileSetWatcher {
-    /// Watches `files` from now on, and no others. A file that was not watched before is reported
-    /// as changed: it may have changed since it was read.
+    /// Replaces the watched set with `files`. A newly watched file is reported as changed, because
+    /// it may have changed since it was read.
     pub fn watch(&mut self, files: impl IntoIterator<Item = PathBuf>) {
         let mut former = std::mem::take(&mut self.reported);
         self.reported = files
@@ -85,16 +86,16 @@ impl FileSetWatcher {
             .collect();
     }
 
-    /// Watches the files of `read` as well, and reports those that have changed since they were
-    /// read.
+    /// Adds the files in `read` to the watched set, using their fingerprints as the baseline.
     pub fn watch_since(&mut self, read: FileFingerprints) {
         self.reported.extend(read.0.into_iter().map(|(file, reported)| (file, Some(reported))));
     }
 
-    /// The changed files, as soon as one differs from what was last reported (gone or there again
-    /// counts) and all that differ are stable: two polls, half a second apart, found the same. A
-    /// file that keeps changing delays the others for `MAX_POLLS` polls at most. Cancel safe. Needs
-    /// a tokio runtime with time.
+    /// Waits for changes, including creation and deletion, and returns the changed files once they
+    /// are all stable across two polls 500 ms apart. A file that keeps changing delays the others
+    /// by at most `MAX_POLLS` polls.
+    ///
+    /// Cancel safe. Requires a tokio runtime with the time driver.
     pub async fn changed(&mut self) -> Vec<PathBuf> {
         if self.reported.is_empty() {
             return std::future::pending().await;

@@ -1,5 +1,5 @@
-//! The watcher of one file, or of the configuration files of one directory. It polls: that works on every file system, through the symbolic links
-//! of a mounted ConfigMap and across a replacement by rename, where notifications do not.
+//! Watches a file or a configuration directory. Unlike notifications, polling works on every file
+//! system, through the symbolic links of a mounted ConfigMap, and across replacement by rename.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::io;
@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Between two polls.
+/// The polling interval.
 pub(super) const PERIOD: Duration = Duration::from_millis(500);
 
 /// Watches one file.
@@ -15,43 +15,42 @@ pub(super) const PERIOD: Duration = Duration::from_millis(500);
 pub struct FileWatcher {
     path: PathBuf,
     period: Duration,
-    /// The file as it was last reported; `None`: not yet.
+    /// The last reported fingerprint, if any.
     reported: Option<Fingerprint>,
 }
 
-/// Metadata that differ when the file was changed or replaced, or has become readable: device,
-/// inode, size, the times of its last modification and of its last change (of its owner or mode,
-/// say).
+/// Device, inode, size, mtime and ctime. These change when a file is modified or replaced; ctime
+/// also detects a change of owner or mode that makes the file readable.
 pub(super) type Fingerprint = (u64, u64, u64, [(i64, i64); 2]);
 
 impl FileWatcher {
-    /// Watches `path` from now on. Call it before the file is loaded, so that no change is lost
-    /// between.
+    /// Starts watching `path`. Call this before loading the file, so that no change is missed.
     pub fn new(path: impl Into<PathBuf>) -> Self {
         let path = path.into();
         let reported = fingerprint(&path);
         FileWatcher { path, period: PERIOD, reported }
     }
 
-    /// Watches `path`, and reports the file that is there now as a change.
+    /// Watches `path` and reports the existing file as a change.
     pub fn unseen(path: impl Into<PathBuf>) -> Self {
         FileWatcher { path: path.into(), period: PERIOD, reported: None }
     }
 
-    /// Watches `path` since it was read as `reported`.
+    /// Watches `path`, using `reported` as the baseline.
     pub(super) fn since(path: &Path, reported: Option<Fingerprint>) -> Self {
         FileWatcher { path: path.to_owned(), period: PERIOD, reported }
     }
 
-    /// Takes the file as it is now for reported, because it is loaded for another reason (a
-    /// signal). Call it before the load, so that no change is lost between.
+    /// Makes the current file the baseline when it is reloaded for another reason, such as a
+    /// signal. Call this before loading the file, so that no change is missed.
     pub fn mark_unchanged(&mut self) {
         self.reported = fingerprint(&self.path);
     }
 
-    /// Resolves when the file differs from what was last reported and is stable: two polls, half a
-    /// second apart, found the same. A file that is missing meanwhile is waited for. Cancel safe.
-    /// Needs a tokio runtime with time.
+    /// Waits until the file has changed and is stable across two polls 500 ms apart. If the file is
+    /// missing, waits for it to reappear.
+    ///
+    /// Cancel safe. Requires a tokio runtime with the time driver.
     pub async fn changed(&mut self) {
         let mut last = None;
         loop {
@@ -67,7 +66,7 @@ impl FileWatcher {
 }
 
 pub(super) fn fingerprint(path: &Path) -> Option<Fingerprint> {
-    // Follows symbolic links: the file at their end counts.
+    // Follow symbolic links, so that changes to the target are detected.
     let meta = std::fs::metadata(path).ok()?;
     let times = [(meta.mtime(), meta.mtime_nsec()), (meta.ctime(), meta.ctime_nsec())];
     match meta.file_type() {
@@ -79,7 +78,7 @@ pub(super) fn fingerprint(path: &Path) -> Option<Fingerprint> {
     }
 }
 
-/// Differs when one of the directory's configuration files does, or its name.
+/// Hashes the names and fingerprints of the directory's configuration files.
 fn fingerprint_of_files(dir: &Path) -> Option<u64> {
     let mut hash = DefaultHasher::new();
     for file in files_in(dir).ok()? {
@@ -89,11 +88,12 @@ fn fingerprint_of_files(dir: &Path) -> Option<u64> {
     Some(hash.finish())
 }
 
-/// The files of the configuration in `dir`, in the order in which they are read. Names that begin
-/// with a dot are left out: editors make them, and ConfigMaps.
+/// The configuration files in `dir`, in load order. Dotfiles are skipped because editors and
+/// ConfigMap mounts create them.
 ///
 /// # Errors
-/// The directory cannot be read.
+///
+/// Fails if the directory cannot be read.
 pub(super) fn files_in(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(dir)? {

@@ -1,13 +1,12 @@
-//! Keys that protect something and have no value: a fault, because the user would get less
-//! protection than the file suggests.
+//! Rejects protective keys that have no value, because the user would get less protection than the
+//! file suggests.
 
 use super::error::Problem;
 use super::scalars::{boolean, is_word};
 use super::schema::{Key, Kind, Presence};
 use super::yaml::{SpannedNode, Value};
 
-/// The fault of a key that protects something and has no value. `siblings` are all pairs of its
-/// section.
+/// The error for a protective key without a value. `siblings` contains all pairs of its section.
 pub(super) fn empty_guard(
     key: &Key,
     value: &SpannedNode,
@@ -39,7 +38,7 @@ fn is_empty_value(kind: &Kind, value: &SpannedNode) -> bool {
         (_, Value::Null) => true,
         (Kind::NonEmptyList(_) | Kind::OneOrMore(_), Value::List(items)) => items.is_empty(),
         (Kind::AnyOf(wanted, keys), Value::Map(pairs)) => {
-            // A mistyped key may be the one that was meant, and is a fault of its own.
+            // An unknown key may be a misspelling of a wanted one, and is reported separately.
             let idle = |key: &Key| !wanted.contains(&key.name);
             !is_disabled(value)
                 && pairs
@@ -50,7 +49,7 @@ fn is_empty_value(kind: &Kind, value: &SpannedNode) -> bool {
     }
 }
 
-/// Whether a section is switched off.
+/// Whether a section is disabled.
 pub(super) fn is_disabled(node: &SpannedNode) -> bool {
     let Value::Map(pairs) = &node.value else { return false };
     let no = |value: &SpannedNode| matches!(&value.value, Value::Scalar { text, .. } if boolean(text.trim()) == Some(false));

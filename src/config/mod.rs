@@ -1,5 +1,5 @@
-//! Configuration: from the text of the file to the plan that the node runs, with every fault at its
-//! line.
+//! Parses and validates the configuration file into the plan that the node runs. Errors include
+//! their position in the file.
 //!
 //! ```text
 //! text → tree with positions → variables → checked against the schema → File → validated → Plan
@@ -7,10 +7,10 @@
 //!          syntax                             keys, kinds, ranges           what they mean together   → all faults
 //! ```
 //!
-//! A value that the schema refuses is taken out and the check goes on, so that one run shows every
-//! fault. Keys and words that a later release brings are refused by name, never ignored; where
-//! such a key says only what this version does anyway (`cache: { enabled: false }`), it asks for
-//! nothing and is accepted.
+//! A value that the schema rejects is removed and checking continues, so that one run reports every
+//! error. Keys and values reserved for a later release are rejected by name, never ignored. A
+//! reserved key is accepted if it only requests the current behavior, as in
+//! `cache: { enabled: false }`.
 
 mod digest;
 mod documents;
@@ -62,29 +62,30 @@ use positions::Positions;
 use scalars::ConfigScalar as _;
 use variables::Environment;
 
-/// A configuration that can be run.
+/// A loaded, valid configuration.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Loaded {
-    /// The plan that the file comes to.
+    /// The plan built from the file.
     pub plan: Plan,
     /// Accepted values that are probably mistakes, in the order of the file.
     pub warnings: Vec<Fault>,
-    /// The files that the configuration names, as they were read.
+    /// Fingerprints of the referenced files at load time.
     pub fingerprints: FileFingerprints,
-    /// Its text.
+    /// The source text.
     pub source: Source,
 }
 
 /// The path that stands for standard input.
 pub const STANDARD_INPUT: &str = "-";
 
-/// Loads the configuration at `path`, a file or a directory of `*.yaml` files that count as one, and
-/// what it names (`token_file`, `keys_file`, the files of TLS; relative paths begin where the file
-/// is). `-` is standard input; relative paths of a pipe begin in the working directory.
+/// Loads the file or directory of `*.yaml` files at `path`, and the files that it references
+/// (`token_file`, `keys_file`, TLS files). A path of `-` reads standard input. Relative paths are
+/// resolved against the configuration's directory, or the working directory for a pipe.
 ///
 /// # Errors
-/// All faults at once. A file that cannot be read, is larger than 16 MiB or is no text in UTF-8, or in
-/// UTF-16 with its mark, is one fault.
+///
+/// Returns all errors together. A file produces a single error if it is unreadable, exceeds 16 MiB,
+/// or is neither UTF-8 nor UTF-16 with a byte order mark.
 pub fn load(path: &Path) -> Result<Loaded, Faults> {
     load_with(path, |path| match path == Path::new(STANDARD_INPUT) {
         true => open_typed(Path::new("/dev/stdin")),
@@ -92,10 +93,11 @@ pub fn load(path: &Path) -> Result<Loaded, Faults> {
     })
 }
 
-/// Loads it again while a node runs. A pipe gives its text only once, so by now it is a fault.
+/// Reloads the configuration of a running node.
 ///
 /// # Errors
-/// As [`load`].
+///
+/// As for [`load`]. Also fails for a pipe, which can be read only once.
 pub fn reload(path: &Path) -> Result<Loaded, Faults> {
     load_with(path, |path| match path == Path::new(STANDARD_INPUT) {
         true => Err(std::io::Error::other("it was already read at startup")),
@@ -103,7 +105,7 @@ pub fn reload(path: &Path) -> Result<Loaded, Faults> {
     })
 }
 
-/// What messages call the configuration at `path`.
+/// The name used in messages for the configuration at `path`.
 pub fn name_of(path: &Path) -> String {
     match path == Path::new(STANDARD_INPUT) {
         true => "standard input".to_owned(),
@@ -123,7 +125,7 @@ fn load_with(path: &Path, open: Open) -> Result<Loaded, Faults> {
     parse_with(texts, &name, dir_of(path), &of_process, &Copies::new())
 }
 
-/// Where relative paths begin in the configuration at `path`: for a pipe in the working directory.
+/// The base directory for relative paths. For a pipe, this is the working directory.
 pub fn dir_of(path: &Path) -> &Path {
     match path.is_dir() {
         true => path,
@@ -132,7 +134,7 @@ pub fn dir_of(path: &Path) -> &Path {
     }
 }
 
-/// Whether what is at `path` can be read only once: standard input, or `<(…)`.
+/// Whether `path` can be read only once, such as standard input or `<(…)`.
 pub fn is_pipe(path: &Path) -> bool {
     let kept = |meta: std::fs::Metadata| meta.is_file() || meta.is_dir();
     path == Path::new(STANDARD_INPUT) || std::fs::metadata(path).is_ok_and(|at| !kept(at))
@@ -142,11 +144,12 @@ fn of_process(variable: &str) -> Option<OsString> {
     std::env::var_os(variable)
 }
 
-/// Loads a configuration from `text`. `name` stands in messages for the file, `dir` is where
-/// relative paths begin. Variables are those of this process.
+/// Loads a configuration from `text`, using the process environment. `name` identifies the file in
+/// messages, and `dir` is the base for relative paths.
 ///
 /// # Errors
-/// As [`load`].
+///
+/// As for [`load`].
 pub fn parse(text: &str, name: &str, dir: &Path) -> Result<Loaded, Faults> {
     parse_in(text, name, dir, &of_process)
 }
@@ -176,7 +179,7 @@ fn parse_with(
     Ok(Loaded { source, plan: Plan { written, ..loaded.plan }, ..loaded })
 }
 
-/// A file with its types, before it is known what its values mean together.
+/// A deserialized file that has not been validated yet.
 struct Draft {
     file: File,
     positions: Positions,
@@ -210,10 +213,11 @@ impl Draft {
     }
 }
 
-/// A number of bytes as configurations have it (`64KiB`, `1.5MiB`), for arguments of commands.
+/// Parses a command-line size in configuration syntax, such as `64KiB` or `1.5MiB`.
 ///
 /// # Errors
-/// What is wrong, and what to write.
+///
+/// Returns a message with a hint if the size is invalid.
 pub fn parse_size(text: &str) -> Result<u64, String> {
     scalars::Size::read(text).map(|size| size.0).map_err(|problem| problem.to_string())
 }

@@ -1,4 +1,4 @@
-//! The plan: the whole configuration in the types of the modules that run it.
+//! The plan: the validated configuration, expressed in the types of the runtime modules.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -20,28 +20,28 @@ use crate::proxy::{AccessLogPlan, RulePlan};
 pub struct Plan {
     /// Worker threads, at least 1.
     pub workers: usize,
-    /// Time that live connections get after the listeners closed.
+    /// How long open connections may continue after the listeners close.
     pub shutdown_timeout: Duration,
     /// How long connections are still accepted after SIGTERM.
     pub drain_delay: Duration,
-    /// The log.
+    /// Log settings.
     pub log: LogPlan,
-    /// The access log; `None`: off.
+    /// Access log settings; `None` if disabled.
     pub access_log: Option<AccessLogPlan>,
     /// The admin listener.
     pub admin: AdminPlan,
-    /// Networks of proxies whose PROXY headers are believed.
+    /// Networks from which PROXY protocol headers are trusted.
     pub trusted_proxies: Vec<IpNet>,
     /// Socket options.
     pub tcp: TcpOptions,
-    /// In the order of the file.
+    /// The rules, in file order.
     pub rules: Vec<RulePlan>,
-    /// `None`: this node is alone.
+    /// Cluster settings; `None` for a standalone node.
     pub cluster: Option<ClusterPlan>,
-    /// SHA-256, hex, of everything that should be the same on every node (not names, bind and
-    /// advertise addresses, admin, state_dir, workers, logs).
+    /// The hex SHA-256 of the settings that should match on every node. It excludes node names,
+    /// bind and advertise addresses, admin, `state_dir`, workers and logs.
     pub digest: String,
-    /// How it was written, for [`show`](super::effective::show).
+    /// The source of the plan, for [`show`](super::effective::show).
     pub written: Written,
     /// The rate limits as they were written, for display.
     pub rates: WrittenRates,
@@ -58,7 +58,7 @@ impl WrittenRates {
     }
 }
 
-/// `log:`.
+/// The `log:` settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogPlan {
     /// A `tracing` filter: a level, or `tidegate::cluster=debug,info`.
@@ -70,15 +70,15 @@ pub struct LogPlan {
 /// Format of a log line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     Text,
-    /// For machines.
+    /// One JSON object per line.
     Json,
 }
 
-/// The file that something was read from.
+/// The file that a value was read from.
 ///
-/// Two are always equal: a plan is compared by what it says.
+/// All instances compare equal, so that the path does not affect plan comparison.
 #[derive(Clone, Debug, Default)]
 pub struct ReadFrom(pub Option<PathBuf>);
 
@@ -88,19 +88,20 @@ impl PartialEq for ReadFrom {
     }
 }
 
-/// `admin:`.
+/// The `admin:` settings.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AdminPlan {
     /// Listening address.
     pub listen: SocketAddr,
     /// The token, read from `token_file`; required unless `listen` is on loopback.
     pub token: Option<String>,
-    /// That file.
+    /// The file that the token was read from.
     pub token_file: ReadFrom,
-    /// What it shows to who speaks TLS.
+    /// The certificate presented to TLS clients.
     pub tls: Option<Arc<Certificate>>,
-    /// Where anybody may ask whether this node is ready, and nothing else.
+    /// The address of an unauthenticated listener that serves only health endpoints.
     pub health: Option<SocketAddr>,
-    /// Whose pages may change things besides its own, as browsers write it: proxies in front. Only with a token.
+    /// Additional browser origins, such as those of reverse proxies, that may make changes.
+    /// Requires a token.
     pub trusted_origins: Vec<String>,
 }

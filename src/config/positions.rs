@@ -1,4 +1,4 @@
-//! Positions of fields in the file, for faults that are found after the text has been parsed.
+//! Field positions, used to locate errors that are found after parsing.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -10,17 +10,17 @@ use super::yaml::Position;
 /// The position of each field: `rules[0].listen` → line and column.
 #[derive(Default)]
 pub(super) struct Positions {
-    /// The files of a directory, which positions name by their number; empty for one file.
+    /// The files of a directory, indexed by `Position::part`. Empty for a single file.
     files: Vec<Arc<str>>,
     pub(super) fields: HashMap<String, Position>,
-    /// Fields that were refused, and all around them.
+    /// Rejected fields and their ancestors.
     rejected: HashSet<String>,
     /// Masks secrets in every error and warning that is created here.
     pub(super) redactor: Redactor,
 }
 
 impl Positions {
-    /// Of a configuration in `files`, in the order of their numbers.
+    /// Creates an empty table. `files` is indexed by `Position::part`.
     pub(super) fn of(files: Vec<Arc<str>>) -> Self {
         Positions { files, ..Positions::default() }
     }
@@ -35,7 +35,7 @@ impl Positions {
         self.files.get(position.part).cloned()
     }
 
-    /// Notes that `field` was refused.
+    /// Marks `field` and its ancestors as rejected.
     pub(super) fn reject(&mut self, field: &str) {
         let mut near = field;
         while self.rejected.insert(near.to_owned()) {
@@ -44,12 +44,12 @@ impl Positions {
         }
     }
 
-    /// Whether `field`, or something in it, was refused: what is left of it is not what was meant.
+    /// Whether `field` or a descendant was rejected, which leaves its value incomplete.
     pub(super) fn is_rejected(&self, field: &str) -> bool {
         self.rejected.contains(field)
     }
 
-    /// A fault at `field`, or at the nearest field around it that was written.
+    /// Creates an error at `field`, or at its nearest ancestor that appears in the file.
     pub(super) fn error(&self, field: &str, problem: Problem) -> Fault {
         let mut near = field;
         let position = loop {
@@ -65,7 +65,7 @@ impl Positions {
             file: position.and_then(|position| self.file(position)),
             line: position.map(|position| position.line),
             column: position.map(|position| position.column),
-            // `listen[0]` of a listener that was written alone is `listen`.
+            // Report `listen` instead of `listen[0]` if the value was not written as a list.
             field: if field.ends_with(']') && position.is_some() { near } else { field }.to_owned(),
             message: problem.message,
             hint: problem.hint,

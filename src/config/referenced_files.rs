@@ -1,4 +1,4 @@
-//! The files of TLS, and those of users: each is read once for a plan, and again when it changes.
+//! TLS files and user files. Each is read once per plan, and again when it changes.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap};
@@ -19,14 +19,14 @@ use crate::proxy::auth_plan::{AuthMethod, AuthPlan, UserFile};
 use crate::proxy::http_plan::RouteAction;
 use crate::upstream::PoolPlan;
 
-/// A cache of what was read: the same files are one certificate, however often they are named.
+/// Caches parsed files, so that all references to the same files share one value.
 #[derive(Default)]
 pub(super) struct FileCache {
     certificates: HashMap<[Option<PathBuf>; 3], Read<Certificate>>,
     roots: HashMap<PathBuf, Read<Roots>>,
     crls: HashMap<PathBuf, Read<RevocationLists>>,
     users: HashMap<PathBuf, Result<Arc<UserFile>, Vec<Problem>>>,
-    /// All files that were read or could not be, these and others.
+    /// Fingerprints of all referenced files, including unreadable and uncached ones.
     pub(super) fingerprints: FileFingerprints,
 }
 
@@ -60,7 +60,7 @@ impl FileCache {
 }
 
 impl Plan {
-    /// Every file of TLS and of users in use, each once.
+    /// The TLS files and user files in use, without duplicates.
     pub fn material_files(&self) -> Vec<PathBuf> {
         let mut files = BTreeSet::new();
         for_each_material(&mut self.clone(), |material| match material {
@@ -74,7 +74,7 @@ impl Plan {
         files.into_iter().collect()
     }
 
-    /// Everything in use that expires, each once.
+    /// Everything in use that has an expiry date, without duplicates.
     pub fn expiring(&self) -> Vec<Expiring> {
         let mut found: Vec<Expiring> = Vec::new();
         let mut known = HashMap::new();
@@ -143,7 +143,7 @@ impl Plan {
     }
 }
 
-/// Certificates or lists that were read from files.
+/// Certificates, revocation lists or users that were read from files.
 enum Material<'a> {
     Certificate(&'a mut Arc<Certificate>),
     Roots(&'a mut Arc<Roots>),
@@ -153,7 +153,7 @@ enum Material<'a> {
     Users(&'a mut Arc<UserFile>),
 }
 
-/// Visits everything in a plan that was read from files; what was shared stays shared.
+/// Visits all file-backed values in a plan. Shared values remain shared.
 fn for_each_material(plan: &mut Plan, mut visit: impl FnMut(Material<'_>)) {
     if let Some(certificate) = &mut plan.admin.tls {
         visit(Material::Certificate(certificate));
@@ -197,7 +197,7 @@ fn for_each_material(plan: &mut Plan, mut visit: impl FnMut(Material<'_>)) {
     }
 }
 
-/// What was visited already, by where it was.
+/// Plans that were already visited, keyed by their original address.
 type Renewed = HashMap<*const OriginatePlan, Arc<OriginatePlan>>;
 
 fn renew_tls(

@@ -1,5 +1,5 @@
-//! Scalars as people write them: durations, sizes, ratios, addresses, networks. Each has one
-//! parser, which the schema uses to check a text and the types of the file to deserialize it.
+//! Human-readable scalars: durations, sizes, ratios, addresses and networks. Each type has one
+//! parser, used for both the schema check and deserialization.
 
 mod address;
 mod escape;
@@ -18,10 +18,10 @@ pub(super) use self::time::{Timestamp, duration_within};
 
 /// A value that is written as text.
 pub(super) trait ConfigScalar: Sized {
-    /// Parses a text without outer spaces; never panics, whatever the text.
+    /// Parses trimmed text. Must not panic on any input.
     fn parse(text: &str) -> Result<Self, Problem>;
 
-    /// Parses `text`, whose outer spaces mean nothing.
+    /// Trims and parses `text`.
     fn read(text: &str) -> Result<Self, Problem> {
         let text = text.trim();
         Self::parse(text).map_err(|problem| {
@@ -36,7 +36,7 @@ pub(super) trait ConfigScalar: Sized {
         })
     }
 
-    /// One form for all spellings of the same value, for the digest.
+    /// The canonical spelling of the value, used in the digest.
     fn canonical(&self) -> String;
 }
 
@@ -49,7 +49,7 @@ pub(super) fn boolean(text: &str) -> Option<bool> {
     is(["false", "no", "off"]).then_some(false)
 }
 
-/// Whether `text` is the fixed word `word`: letter case and `-` for `_` mean nothing.
+/// Whether `text` matches the keyword `word`, ignoring case and accepting `-` for `_`.
 pub(super) fn is_word(text: &str, word: &str) -> bool {
     let same = |(a, b): (u8, u8)| a.eq_ignore_ascii_case(&b) || (a == b'-' && b == b'_');
     text.len() == word.len() && text.bytes().zip(word.bytes()).all(same)

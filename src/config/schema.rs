@@ -25,27 +25,26 @@ pub(super) struct Key {
 
 /// Whether a key may, must or cannot be written.
 pub(super) enum Presence {
-    /// It may be written; without a value it counts as left out.
+    /// Optional. An empty value is treated as absent.
     Optional(Kind),
-    /// It may be written, and its default gives the least protection: without a value the user
-    /// would get less than was meant, so that is a fault.
+    /// Optional, but the default gives the least protection. An empty value is an error, because
+    /// the user would get less protection than intended.
     Guard(Kind, Guard),
-    /// It must be written, and a list must not be empty.
+    /// Required. A list must not be empty.
     Required(Kind),
-    /// A list that may be empty, and must be written unless the key named here is.
+    /// A possibly empty list that is required unless the named key is set.
     Listed(Kind, &'static str),
-    /// It may be written as long as it asks for what this version does anyway, so its value is not
-    /// used.
+    /// Accepted only if it requests the current behavior, so the value is not used.
     NoOp(Kind),
-    /// A later release supports it: it is refused by name.
+    /// Reserved for a later release and rejected by name.
     Later,
 }
 
 /// What a key protects.
 pub(super) struct Guard {
-    /// What happens without it.
+    /// The consequence of leaving the key unset.
     pub(super) without: &'static str,
-    /// Another key of the section, and its value (`None`: any), with which nothing is left open.
+    /// A sibling key and its value (`None` for any value) that make an empty value safe.
     pub(super) unless: Option<(&'static str, Option<&'static str>)>,
 }
 
@@ -53,19 +52,19 @@ pub(super) struct Guard {
 pub(super) enum Kind {
     /// `true` or `false`.
     Bool,
-    /// A whole number within these bounds.
+    /// An integer within these bounds.
     Int(u64, u64),
     /// A number above 0, fractions allowed.
     Rate,
-    /// A share of a whole.
+    /// A percentage.
     Ratio,
-    /// A text that this function accepts, without its outer spaces.
+    /// A string that is trimmed and then checked by this function.
     Text(fn(&str) -> Result<(), Problem>),
-    /// A text that this function accepts, as it is written.
+    /// A string that this function checks without trimming.
     Verbatim(fn(&str) -> Result<(), Problem>),
-    /// As [`Kind::Verbatim`], and never shown.
+    /// Like [`Kind::Verbatim`], but never displayed.
     Secret(fn(&str) -> Result<(), Problem>),
-    /// The path of a file or a directory, from where the configuration is.
+    /// A file or directory path, relative to the configuration's directory.
     Path,
     /// One of these words.
     Words(&'static [Word]),
@@ -73,33 +72,32 @@ pub(super) enum Kind {
     List(&'static Kind),
     /// A list that is not empty.
     NonEmptyList(&'static Kind),
-    /// One, or a list of them.
+    /// A single value or a list.
     OneOrMore(&'static Kind),
-    /// Keys and values.
+    /// A mapping with these keys.
     Section(&'static [Key]),
-    /// Keys and values, one of these keys among them.
+    /// A mapping that must contain at least one of the named keys.
     AnyOf(&'static [&'static str], &'static [Key]),
-    /// Keys and values, or as a shorthand the value of the first key.
+    /// A mapping, or the value of its first key as a shorthand.
     Shorthand(&'static [Key]),
-    /// Keys and values, or a text that this function accepts.
+    /// A mapping, or a string that this function accepts.
     TextOr(fn(&str) -> Result<(), Problem>, &'static [Key]),
-    /// Names and values, which these functions accept; names differ by more than their case.
+    /// Names and values, checked by these functions. Names must be unique, ignoring case.
     Pairs(fn(&str) -> Result<(), Problem>, fn(&str) -> Result<(), Problem>),
     /// As [`Kind::Pairs`], where a name may have a list of values.
     PairsOfMore(fn(&str) -> Result<(), Problem>, fn(&str) -> Result<(), Problem>),
-    /// Names that this function accepts, each with a value.
+    /// A mapping from names that this function accepts to values of the given kind.
     Map(fn(&str) -> Result<(), Problem>, &'static Kind),
-    /// A section of a later release, of which only `enabled: false` is accepted.
+    /// A reserved section that is accepted only with `enabled: false`.
     Disabled,
 }
 
-/// A word that may be written.
+/// An accepted keyword.
 pub(super) enum Word {
     Name(&'static str),
-    /// Another balancer's word for the second one.
+    /// Another load balancer's keyword, and its tidegate equivalent.
     Alias(&'static str, &'static str),
-    /// Every word that begins with the first and goes on with a text that the function accepts; the
-    /// second shows it to people.
+    /// A prefix, its display form, and the function that checks the text after the prefix.
     Prefix(&'static str, &'static str, fn(&str) -> Result<(), Problem>),
 }
 
@@ -124,12 +122,12 @@ const fn key(name: &'static str, kind: Kind) -> Key {
     Key { name, presence: Presence::Optional(kind) }
 }
 
-/// A key that protects something; `without` is what happens without it.
+/// A protective key. `without` describes the consequence of leaving it unset.
 const fn guard(name: &'static str, kind: Kind, without: &'static str) -> Key {
     Key { name, presence: Presence::Guard(kind, Guard { without, unless: None }) }
 }
 
-/// As [`guard`], unless `key` is in the same section and has the value `word`.
+/// Like [`guard`], but an empty value is allowed if the sibling `key` has the value `word`.
 const fn guard_unless(
     name: &'static str,
     kind: Kind,
@@ -155,7 +153,7 @@ const COUNT: Kind = Int(1, u32::MAX as u64);
 const COUNT_OR_NONE: Kind = Int(0, u32::MAX as u64);
 const PORT: Kind = Int(1, 65_535);
 const DURATION: Kind = Text(any::<Duration>);
-/// A timeout above 0: one of 0 would refuse everything.
+/// A nonzero timeout. With 0, every operation would time out.
 const TIMEOUT: Kind = Text(timeout);
 const BYTES: Kind = Text(bytes);
 const NAME: Kind = Text(name);
@@ -200,7 +198,7 @@ static TCP: &[Key] = &[
     key("max_handshakes", COUNT),
 ];
 
-// The kernel counts in seconds and takes no more than 32767 of them, and 127 probes.
+// The kernel accepts whole seconds up to 32767, and at most 127 probes.
 static KEEPALIVE: &[Key] = &[
     key("idle", Text(keepalive_time)),
     key("interval", Text(keepalive_time)),
@@ -249,7 +247,7 @@ static RULE: &[Key] = &[
     COMPRESSION_KEY,
 ];
 
-// What a route may have as well.
+// Settings shared by rules and routes.
 const BALANCE: Kind = Words(&[
     Name("weighted_round_robin"),
     Name("least_connections"),
@@ -355,11 +353,11 @@ static CIRCUIT_BREAKER: &[Key] = &[
 static BACKEND_CONNECTION_LIMIT: &[Key] =
     &[required("limit", COUNT), SCOPE, guard("adaptive", Bool, "the limit is fixed")];
 
-/// The scope of connection caps and of bandwidth.
+/// The scope of connection and bandwidth limits.
 const SCOPE: Key =
     guard("scope", Words(&[Name("node"), Name("cluster")]), "the limit applies per node");
 
-/// Of a limit on backends, and of one on the requests of a route.
+/// The queue of a backend connection limit or of a route's request limit.
 static QUEUE: &[Key] = &[key("size", COUNT_OR_NONE), key("timeout", TIMEOUT)];
 
 static CLUSTER: &[Key] = &[

@@ -1,6 +1,6 @@
-//! The check of the parsed tree against the schema: every invalid value becomes a fault at its
-//! position, and the rest a clean value that deserializes into the types of `file.rs`. A refused
-//! value is left out, so that the rest is checked all the same and all faults show at once.
+//! Checks the parsed tree against the schema. Each invalid value is reported at its position and
+//! removed, so that one pass finds all errors. The remainder deserializes into the types in
+//! `file.rs`.
 
 mod rate;
 mod unknown;
@@ -39,21 +39,21 @@ pub(super) fn check(
 struct Checker {
     errors: Vec<Fault>,
     positions: Positions,
-    /// Whether the section, or one around it, is switched off.
+    /// Whether this section or an enclosing one is disabled.
     off: bool,
-    /// The keys of the sections around the one that is checked.
+    /// The keys of the enclosing sections.
     around: Vec<&'static [Key]>,
 }
 
 impl Checker {
-    /// The clean value, or `None` when it was refused.
+    /// Returns the checked value, or `None` if it was rejected.
     fn value(&mut self, kind: &'static Kind, node: &SpannedNode, field: &str) -> Option<Yaml> {
         match node.value {
             Value::Unresolved(ref problem) => return self.reject(node, field, problem.clone()),
             Value::Scalar { .. } => {
                 self.positions.fields.insert(field.to_owned(), node.position);
             }
-            // A value of several lines is best shown at its key.
+            // A multi-line value is reported at its key.
             _ => {
                 self.positions.fields.entry(field.to_owned()).or_insert(node.position);
             }
@@ -62,7 +62,7 @@ impl Checker {
             Kind::List(item) | Kind::NonEmptyList(item) | Kind::OneOrMore(item) => {
                 match &node.value {
                     Value::List(items) => Some(self.items(item, items, field)),
-                    // By their names: `rules: { web: { … } }`.
+                    // The items were written as a mapping by name: `rules: { web: { … } }`.
                     Value::Map(pairs)
                         if !matches!(kind, Kind::OneOrMore(_)) && !has_key_of(item, pairs) =>
                     {
@@ -74,7 +74,7 @@ impl Checker {
                             (Kind::OneOrMore(_), _) => field,
                             (_, Value::Map(_)) => &first,
                             _ => {
-                                // Later checks look for the first of a list.
+                                // Later checks look up a single value as the first item of a list.
                                 self.positions.fields.insert(first.clone(), node.position);
                                 field
                             }
@@ -111,7 +111,7 @@ impl Checker {
         }
     }
 
-    /// A refused item leaves a gap, so that the others keep their index.
+    /// A rejected item leaves a gap, so that the others keep their index.
     fn items(&mut self, item: &'static Kind, items: &[SpannedNode], field: &str) -> Yaml {
         let mut checked = Vec::with_capacity(items.len());
         for (i, node) in items.iter().enumerate() {
@@ -129,7 +129,8 @@ impl Checker {
         Some(Yaml::Mapping([(Yaml::from(key.name), checked)].into_iter().collect()))
     }
 
-    /// Names with a text each, whatever it looks like: `x-canary: 1`. `lists`: or with several.
+    /// Checks name-value pairs. Every value is read as a string, even in `x-canary: 1`. If `lists`
+    /// is set, a name may have multiple values.
     fn pairs(
         &mut self,
         name: fn(&str) -> Result<(), Problem>,
@@ -188,7 +189,7 @@ impl Checker {
         Some(Yaml::Mapping(checked))
     }
 
-    /// Names with a value each, which has the name's field.
+    /// Checks a mapping from names to values of `kind`. Each value's field includes its name.
     fn map(
         &mut self,
         name: fn(&str) -> Result<(), Problem>,
@@ -255,7 +256,7 @@ impl Checker {
                 continue;
             }
             if let Some(rate) = foreign_rate.as_mut().filter(|rate| rate.has(name)) {
-                // It is told once, and its other half is not missing.
+                // Report a foreign rate once, without a second error for a missing key.
                 let hint = std::mem::take(&mut rate.hint);
                 if !hint.is_empty() {
                     let message = match known {
@@ -277,7 +278,7 @@ impl Checker {
             };
             let open = empty_guard(key, value, pairs).filter(|_| !self.off);
             let empty = matches!(value.value, Value::Null);
-            // An empty value counts as not written.
+            // An empty value is treated as absent.
             if open.is_some()
                 || !empty
                 || !matches!(key.presence, Presence::Optional(_) | Presence::Guard(..))
@@ -286,7 +287,7 @@ impl Checker {
             }
             if let Some(problem) = open {
                 self.reject(key_node, &at, problem);
-                // Its content is checked all the same.
+                // Check the content anyway.
                 if let Presence::Guard(kind, _) = &key.presence
                     && !empty
                 {
@@ -364,7 +365,7 @@ impl Checker {
     }
 }
 
-/// The text of a value, or those of its items where it may be a list; none: it is something else.
+/// The text of a scalar, or of each list item if `lists` is set.
 fn texts(node: &SpannedNode, lists: bool) -> Result<Vec<&str>, Problem> {
     match &node.value {
         Value::Scalar { text, .. } => Ok(vec![text]),
@@ -378,7 +379,7 @@ fn texts(node: &SpannedNode, lists: bool) -> Result<Vec<&str>, Problem> {
     }
 }
 
-/// A list of one means the same as the one.
+/// A list with one item is equivalent to that item.
 fn one_or_more(texts: &[&str]) -> Yaml {
     match texts {
         [one] => Yaml::from(*one),
@@ -406,7 +407,7 @@ fn join(field: &str, key: &str) -> String {
     if field.is_empty() { key.to_owned() } else { format!("{field}.{key}") }
 }
 
-/// An unknown key, short and printable.
+/// Escapes and truncates an unknown key for display.
 fn printable(field: &str) -> String {
     let quoted = quote(field);
     quoted[1..quoted.len() - 1].to_owned()

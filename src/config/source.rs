@@ -1,5 +1,5 @@
-//! The text that a configuration was made from, so that it can be made again when the file is no
-//! longer good.
+//! The source text of a configuration, kept so that it can be loaded again if the file becomes
+//! invalid.
 
 mod redaction;
 
@@ -17,15 +17,14 @@ use super::{Draft, Faults, Loaded, parse_with};
 
 pub(super) use redaction::Redactor;
 
-/// Files that are read from somewhere else: the path that the configuration comes to, and where its
-/// copy is.
+/// Maps the resolved path of a referenced file to a copy that is read instead.
 pub type Copies = BTreeMap<PathBuf, PathBuf>;
 
-/// All of a configuration but the files that it names.
+/// The text and variables of a configuration, without the files that it references.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Source {
     texts: Arc<Texts>,
-    /// The variables that the texts name and that were set, with their values.
+    /// The values of the referenced variables that were set.
     variables: Arc<BTreeMap<String, String>>,
 }
 
@@ -40,7 +39,7 @@ impl Source {
         let variables = RefCell::new(BTreeMap::new());
         let mut draft = read(&texts, &|name| {
             let value = environment(name);
-            // Other than UTF-8 is a fault.
+            // A value that is not UTF-8 is reported as an error during substitution.
             if let Some(text) = value.as_ref().and_then(|value| value.to_str()) {
                 variables.borrow_mut().insert(name.to_owned(), text.to_owned());
             }
@@ -58,11 +57,12 @@ impl Source {
         (source, draft)
     }
 
-    /// Loads it again, with the variables as they were. `name` and `dir` are as for
-    /// [`parse`](super::parse); files that `copies` has are read from there.
+    /// Loads the configuration again with the recorded variables. `name` and `dir` are as for
+    /// [`parse`](super::parse). Files listed in `copies` are read from their copy.
     ///
     /// # Errors
-    /// All faults at once: a file that it names may have changed since.
+    ///
+    /// Returns all errors together. A referenced file may have changed since the first load.
     pub fn load(&self, name: &str, dir: &Path, copies: &Copies) -> Result<Loaded, Faults> {
         parse_with(self.texts().clone(), name, dir, &|name| self.variable(name), copies)
     }
@@ -72,7 +72,7 @@ impl Source {
         &self.texts
     }
 
-    /// The value of a variable, as it was.
+    /// The recorded value of a variable.
     pub(super) fn variable(&self, name: &str) -> Option<OsString> {
         self.variables.get(name).map(Into::into)
     }

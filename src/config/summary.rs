@@ -1,4 +1,4 @@
-//! The summary of a valid configuration, in a few lines for people.
+//! A short, human-readable summary of a valid configuration.
 
 use std::collections::HashSet;
 use std::fmt::Write as _;
@@ -12,8 +12,8 @@ use crate::proxy::http_plan::{HttpPlan, StickyPlan};
 use crate::traffic::{Algorithm, AuthorizationPlan, LimitKey, LimitPlan, Permission, Quota};
 use crate::upstream::BackendPlan;
 
-/// What `check` prints about a configuration without faults: its warnings (each after the name
-/// `file`), then a line per rule and one for the whole. Ends without a newline.
+/// The output of `check` for a valid configuration: warnings prefixed with `file`, one line per
+/// rule, and an overall summary line. There is no trailing newline.
 pub fn summary(loaded: &Loaded, file: &str) -> String {
     let Loaded { plan, warnings, .. } = loaded;
     let mut out = String::new();
@@ -95,7 +95,7 @@ fn sticky(plan: &StickyPlan) -> String {
     }
 }
 
-/// What each rate limit counts, and how many of it pass.
+/// Describes what each rate limit counts and the rate that it allows.
 fn rate_limits(rule: &RulePlan, rates: &WrittenRates) -> Vec<String> {
     let of_connections =
         rule.rate_limit.iter().map(|limit| rate_limit(limit, rates, "connection", None));

@@ -1,5 +1,4 @@
-//! Tests of the whole module: the documented examples, all faults at once, and no panic on any
-//! input.
+//! Tests of the whole module: documented examples, complete error reporting, and no panics.
 
 mod breaker;
 mod certs;
@@ -28,7 +27,7 @@ use crate::traffic::{Action, Algorithm, LimitKey, LimitScope, Quota};
 
 fn read_text(text: &str) -> Result<Loaded, Faults> {
     let read = parse(text, "lb.yaml", Path::new("/nowhere"));
-    // Whatever a test here finds good is shown as it is meant.
+    // Every valid configuration in these tests must also survive a round trip through `show`.
     read.iter().for_each(effective::tests::assert_shown_alike);
     read
 }
@@ -49,7 +48,7 @@ fn bad(text: &str) -> Faults {
     }
 }
 
-/// A rule with `more` as its further lines, cluster and all left to defaults.
+/// A configuration with one rule, extended by the lines in `more`.
 fn rule(more: &str) -> String {
     let more: String = more.lines().map(|line| format!("    {line}\n")).collect();
     format!(
@@ -57,7 +56,7 @@ fn rule(more: &str) -> String {
     )
 }
 
-/// Every fault of `text` as `line field what`.
+/// Every error in `text`, formatted as `line field message`.
 #[track_caller]
 fn reported(text: &str) -> Vec<String> {
     let line = |error: &Fault| error.line.map_or("-".to_owned(), |line| line.to_string());
@@ -190,7 +189,7 @@ fn a_rate_of_connections_has_a_word_of_its_own_and_means_what_the_old_one_meant(
     let [new, old] = ["connections_per_second", "requests_per_second"]
         .map(|key| good(&rule(&format!("rate_limit: {{ {key}: 5, burst: 9 }}"))));
     assert_eq!(new.warnings, []);
-    // The digest too: nodes that know only the old word agree with it.
+    // This includes the digest, which must match on nodes that know only the old key.
     assert_eq!(new.plan, old.plan);
 }
 
@@ -241,7 +240,7 @@ fn every_key_of_the_schema_stands_in_the_reference_and_reaches_the_file() {
     let loaded = parse(&reference, "lb.yaml", dir.path()).unwrap_or_else(|f| panic!("{f}"));
     assert_eq!(loaded.plan.rules.len(), 10);
     for key in robust::keys(schema::FILE, &mut Vec::new()) {
-        // What is not served yet is not in the reference either.
+        // Unsupported keys must not appear in the reference.
         let shown =
             [&*reference, http::EVERY_KEY].iter().any(|text| text.contains(&format!("{key}:")));
         assert!(shown, "no example shows `{key}`");

@@ -1,4 +1,4 @@
-//! The URL of a server that is asked by HTTP.
+//! HTTP and HTTPS URLs.
 
 use std::str::FromStr;
 
@@ -6,21 +6,21 @@ use super::error::{Problem, quote};
 use super::scalars::ConfigScalar;
 use crate::base::Endpoint;
 
-/// `http://auth.internal:9091/verify?a=b`, taken apart.
+/// A parsed URL, such as `http://auth.internal:9091/verify?a=b`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Url {
-    /// `https`.
+    /// Whether the scheme is `https`.
     pub tls: bool,
-    /// Where the server is.
+    /// The server's host and port.
     pub endpoint: Endpoint,
-    /// As `Host` names it.
+    /// The value for the `Host` header.
     pub host: String,
     /// Path and query.
     pub target: String,
 }
 
 impl Url {
-    /// The origin of its pages, as browsers write it.
+    /// The URL's origin, as browsers send it in the `Origin` header.
     pub fn origin(&self) -> String {
         let (scheme, port) = if self.tls { ("https", ":443") } else { ("http", ":80") };
         let host = self.host.to_ascii_lowercase();
@@ -41,7 +41,7 @@ impl ConfigScalar for Url {
         };
         let (host, target) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
         if host.contains('@') {
-            // Not quoted: faults go to the log.
+            // Do not quote the URL, because errors are logged.
             let hint = "remove them; anyone who sees the URL could read them";
             return Err(Problem::new("the URL contains credentials", hint));
         }

@@ -1,4 +1,4 @@
-//! Reading of files of users.
+//! Reads user files for basic authentication.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -8,15 +8,16 @@ use crate::auth::Users;
 use crate::base::file::{open, read_text};
 use crate::proxy::auth_plan::UserFile;
 
-/// More users than one file should have, and far more than it would be quick to read.
+/// Maximum file size, which bounds the load time.
 const MAX_BYTES: u64 = 16 << 20;
-/// Lines that are told; more than anybody reads.
+/// Maximum number of invalid lines reported.
 const MAX_REPORTED: usize = 20;
 
 /// Reads the file at `path`.
 ///
 /// # Errors
-/// Why it cannot be read, or each line that is wrong.
+///
+/// Returns the read error, or errors for the invalid lines.
 pub(super) fn read(path: &Path) -> Result<UserFile, Vec<Problem>> {
     let text = open(path).and_then(|file| read_text(file, MAX_BYTES)).map_err(|error| {
         let message = format!("{} cannot be read: {error}", path.display());
@@ -41,7 +42,7 @@ pub(super) fn read(path: &Path) -> Result<UserFile, Vec<Problem>> {
     Ok(UserFile { path: path.to_owned(), users })
 }
 
-/// The users of `current` that its file, which is invalid now, has not revoked.
+/// Applies revocations from a file that has become invalid, and returns the remaining users.
 pub(super) fn without_revoked(current: &UserFile) -> Option<UserFile> {
     let text = open(&current.path).and_then(|file| read_text(file, MAX_BYTES)).ok()?;
     Some(UserFile { path: current.path.clone(), users: current.users.without_revoked(&text) })

@@ -1,5 +1,5 @@
-//! Validation: what the values of the file mean together, and the plan that they come to. Each
-//! fault is reported at the field to correct.
+//! Validates settings in combination and builds the plan. Each error is reported at the field that
+//! needs to be fixed.
 
 mod authorization;
 mod backends;
@@ -43,7 +43,7 @@ use crate::net::tls::Certificate;
 use crate::net::{Keepalive, TcpOptions};
 use crate::proxy::{AccessLogFormat, AccessLogOutput, AccessLogPlan, RulePlan};
 
-/// The faults and warnings found while the plan is made, and the files read for it.
+/// Collects errors, warnings and referenced files while the plan is built.
 pub(super) struct Diagnostics<'a> {
     positions: &'a Positions,
     errors: Vec<Fault>,
@@ -52,9 +52,9 @@ pub(super) struct Diagnostics<'a> {
     dir: &'a Path,
     copies: &'a Copies,
     cache: FileCache,
-    /// Error pages that were read, or why they were not.
+    /// The result of reading each error page.
     pages: HashMap<PathBuf, Result<Arc<ErrorPage>, Problem>>,
-    /// Files whose warnings have been given.
+    /// Files whose warnings have already been reported.
     warned: HashSet<PathBuf>,
     system_roots: Option<usize>,
 }
@@ -64,13 +64,13 @@ impl Diagnostics<'_> {
         self.errors.push(self.positions.error(field, Problem::new(message, hint)));
     }
 
-    /// Where to read the file that is written as `path`.
+    /// Resolves `path`, substituting its copy if there is one.
     fn file(&self, path: &Path) -> PathBuf {
         let path = resolve(self.dir, path);
         self.copies.get(&path).cloned().unwrap_or(path)
     }
 
-    /// A fault unless one of `keys` was written: a refused value already has its own.
+    /// Reports an error unless one of `keys` is set. A rejected value already has its own error.
     fn error_unless_set(&mut self, field: &str, keys: &[&str], message: &str, hint: &str) {
         if !keys.iter().any(|key| self.positions.has(&format!("{field}.{key}"))) {
             self.error(field, message, hint);
@@ -98,16 +98,16 @@ impl Diagnostics<'_> {
 
 /// The result of validation.
 pub(super) struct Validated {
-    /// Only valid when there are no faults.
+    /// Valid only if there are no errors.
     pub(super) plan: Plan,
     pub(super) errors: Vec<Fault>,
     pub(super) warnings: Vec<Fault>,
-    /// Files that were read for it, or could not be.
+    /// Fingerprints of the referenced files, including unreadable ones.
     pub(super) fingerprints: FileFingerprints,
 }
 
-/// Makes the plan. Relative paths are relative to `dir`, the directory of the file; files that
-/// `copies` has are read from there.
+/// Builds the plan. Relative paths are resolved against `dir`, and files listed in `copies` are
+/// read from their copy.
 pub(super) fn plan(file: &File, positions: &Positions, dir: &Path, copies: &Copies) -> Validated {
     let mut diagnostics = Diagnostics {
         positions,
@@ -163,8 +163,7 @@ pub(super) fn plan(file: &File, positions: &Positions, dir: &Path, copies: &Copi
     Validated { plan, errors, warnings, fingerprints: cache.fingerprints }
 }
 
-/// IPv4 first: next to a `[::]` that accepts both families, an IPv4 address can only be bound
-/// before.
+/// Sorts IPv4 listeners first, because they cannot be bound after a dual-stack `[::]` listener.
 fn in_binding_order(mut rule: RulePlan) -> RulePlan {
     rule.listen.sort_by_key(SocketAddr::is_ipv6);
     rule
@@ -220,7 +219,7 @@ fn admin(admin: &file::Admin, diagnostics: &mut Diagnostics<'_>) -> AdminPlan {
         }
         None => None,
     };
-    // A refused value already has its fault.
+    // A rejected value already has its own error.
     let written = admin.token_file.is_some() || diagnostics.positions.has("admin.token_file");
     if !written && !listen.ip().to_canonical().is_loopback() {
         let message = format!("{listen} is reachable from other hosts, but no token is set");
@@ -260,7 +259,7 @@ fn admin_certificate(
     diagnostics.server_certificate(AT, cert, key, None)
 }
 
-/// Reads a token: one line, as it goes into an `Authorization` field.
+/// Reads a single-line token for use in an `Authorization` header.
 fn token(path: &Path) -> Result<String, Problem> {
     const MAX_BYTES: u64 = 4096;
     let read = open(path).and_then(|file| read_text(file, MAX_BYTES));

@@ -1,5 +1,5 @@
-//! `${NAME}` and `${NAME:-default}` in values, filled in from the environment of the process. `$${`
-//! writes `${`, and every other `$` stays.
+//! Substitutes `${NAME}` and `${NAME:-default}` in values from the process environment. `$${`
+//! produces a literal `${`, and any other `$` is unchanged.
 
 use std::ffi::OsString;
 
@@ -7,16 +7,16 @@ use super::error::Problem;
 use super::validate::nginx_equivalent;
 use super::yaml::{MAX_BYTES, SpannedNode, Value};
 
-/// Returns the value of a variable; `None`: it is not set.
+/// Returns the value of a variable, or `None` if it is not set.
 pub(super) type Environment<'a> = &'a dyn Fn(&str) -> Option<OsString>;
 
-/// Fills in all variables of the tree.
+/// Substitutes all variables in the tree.
 pub(super) fn fill(root: &mut SpannedNode, environment: Environment<'_>) {
     let mut left = MAX_BYTES as usize;
     fill_within(&mut left, root, environment);
 }
 
-/// `left`: so many bytes may still be filled in.
+/// `left` is the remaining byte budget for substitution.
 fn fill_within(left: &mut usize, node: &mut SpannedNode, environment: Environment<'_>) {
     match &mut node.value {
         Value::List(items) => {
@@ -27,7 +27,8 @@ fn fill_within(left: &mut usize, node: &mut SpannedNode, environment: Environmen
         }
         Value::Scalar { text, plain } if text.contains("${") => {
             node.value = match filled(text, left, environment) {
-                // `key: ${NAME:-}` is a key with nothing behind it.
+                // An empty result, as from `key: ${NAME:-}`, is equivalent to a key without a
+                // value.
                 Ok(text) if text.is_empty() => Value::Null,
                 Ok(text) => Value::Scalar { text, plain: *plain },
                 Err(problem) => Value::Unresolved(problem),
@@ -54,8 +55,8 @@ fn filled(text: &str, left: &mut usize, environment: Environment<'_>) -> Result<
     Ok(filled)
 }
 
-/// `text` with `${NAME}` for each variable that is set, and the defaults of the others filled in:
-/// what the file says, and nothing of the environment.
+/// Keeps `${NAME}` for each set variable and substitutes the defaults of the others, so that the
+/// result contains no values from the environment.
 pub(super) fn named(text: &str, environment: Environment<'_>) -> String {
     let mut named = String::with_capacity(text.len());
     let mut rest = text;
@@ -73,7 +74,7 @@ pub(super) fn named(text: &str, environment: Environment<'_>) -> String {
 
 /// A variable in a text.
 pub(super) struct Variable<'t> {
-    /// What stands before it, as it is written.
+    /// The unprocessed text before the variable.
     pub(super) before: &'t str,
     pub(super) name: &'t str,
     default: Option<&'t str>,

@@ -1,4 +1,4 @@
-//! How a plan was written, so that it can be shown.
+//! The source of a plan, kept so that the configuration can be displayed.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,17 +14,17 @@ use super::{Faults, FileFingerprints, FileWatcher, Loaded};
 /// The SHA-256 hash of a referenced file.
 pub(super) type ContentHash = Vec<u8>;
 
-/// How a plan was written.
+/// The source of a plan.
 ///
-/// Two are always equal: a plan is compared by what it says, and this is how it was said.
+/// All instances compare equal, so that plans are compared by their settings alone.
 #[derive(Clone, Default)]
 pub struct Written {
     pub(super) source: Source,
     /// The file's name, for messages.
     pub(super) name: String,
-    /// Where relative paths begin.
+    /// The base directory for relative paths.
     pub(super) dir: PathBuf,
-    /// The files that it names, as they were read.
+    /// Fingerprints of the referenced files at load time.
     fingerprints: FileFingerprints,
     /// The contents of those files at load time, by absolute path.
     hashes: Arc<BTreeMap<PathBuf, ContentHash>>,
@@ -37,7 +37,7 @@ impl PartialEq for Written {
 }
 
 impl fmt::Debug for Written {
-    /// Without the text, which may hold secrets.
+    /// Omits the text, which may contain secrets.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Written").field("name", &self.name).finish_non_exhaustive()
     }
@@ -66,33 +66,35 @@ impl Written {
         (path, hash)
     }
 
-    /// The text.
+    /// The source text.
     pub fn source(&self) -> &Source {
         &self.source
     }
 
-    /// Where relative paths begin.
+    /// The base directory for relative paths.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// What the files hold that it names; `None` when one has changed since.
+    /// Reads the referenced files. Returns `None` if any has changed since it was loaded.
     ///
     /// # Errors
-    /// One cannot be read.
+    ///
+    /// Fails if a file cannot be read.
     pub fn contents(&self) -> io::Result<Option<BTreeMap<PathBuf, Vec<u8>>>> {
         self.fingerprints.contents()
     }
 
-    /// Watches a file that it names since it was read.
+    /// Watches a referenced file for changes since it was loaded.
     pub fn watch(&self, file: &Path) -> FileWatcher {
         self.fingerprints.watch(file)
     }
 
-    /// Loads it again, with the files that it names as they are now.
+    /// Loads the same text again with the current contents of the referenced files.
     ///
     /// # Errors
-    /// All faults at once.
+    ///
+    /// Returns all errors together.
     pub fn load(&self) -> Result<Loaded, Faults> {
         self.source.load(&self.name, &self.dir, &Copies::new())
     }

@@ -1,5 +1,5 @@
-//! The parser of YAML: a document becomes a tree in which every value has its position. Bounded in
-//! size, depth and alias expansion, so that no file can exhaust the process.
+//! Parses YAML into a tree that records the position of every value. Size, depth and alias
+//! expansion are bounded, so that no file can exhaust the process's resources.
 
 use std::collections::{HashMap, HashSet};
 use std::net::Ipv6Addr;
@@ -8,19 +8,19 @@ use saphyr_parser::{Event, Parser, ScalarStyle, ScanError, Span};
 
 use super::error::{Fault, Problem};
 
-/// Largest document, bytes.
+/// Maximum document size in bytes.
 pub(super) const MAX_BYTES: u64 = 16 << 20;
-/// Deepest nesting; the schema needs about 10.
+/// Maximum nesting depth. The schema needs about 10 levels.
 const MAX_DEPTH: usize = 64;
-/// Most values, with aliases expanded: 10 000 rules of 100 each.
+/// Maximum number of values after alias expansion: 10,000 rules of 100 values each.
 const MAX_VALUES: usize = 1_000_000;
-/// A text counts as one value more for each of so many bytes.
+/// A string counts as one additional value per this many bytes.
 const BYTES_PER_VALUE: usize = 64;
 
 /// A position, line and column counted from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Position {
-    /// Which file of a directory it is in, counted from 0.
+    /// The 0-based index of the file within a configuration directory.
     pub(super) part: usize,
     pub(super) line: u64,
     pub(super) column: u64,
@@ -38,21 +38,21 @@ pub(super) struct SpannedNode {
 pub(super) enum Value {
     /// Nothing, `~` or `null`.
     Null,
-    /// A text, a number or a boolean; `plain`: without quotes.
+    /// A string, number or boolean. `plain` means unquoted.
     Scalar { text: String, plain: bool },
     /// `[…]`
     List(Vec<SpannedNode>),
     /// `{…}`, in the order of the file, with unchecked keys.
     Map(Vec<Pair>),
-    /// A text whose variables cannot be filled in.
+    /// A string whose variable substitution failed.
     Unresolved(Problem),
 }
 
 /// A key and its value.
 type Pair = (SpannedNode, SpannedNode);
 
-/// Parses the one document of `text`. Parsing stops at the first syntax fault: after it, nothing
-/// has a certain meaning.
+/// Parses the single document in `text`. Stops at the first syntax error, because the rest cannot
+/// be interpreted reliably.
 pub(super) fn read(text: &str) -> Result<SpannedNode, Fault> {
     read_part(text, 0)?.ok_or_else(|| {
         error_at(
@@ -63,7 +63,8 @@ pub(super) fn read(text: &str) -> Result<SpannedNode, Fault> {
     })
 }
 
-/// As [`read`], for the file `part` of a directory; `None`: there is nothing in it but comments.
+/// Like [`read`], for the file at index `part` of a directory. Returns `None` if the file is empty
+/// or contains only comments.
 pub(super) fn read_part(text: &str, part: usize) -> Result<Option<SpannedNode>, Fault> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut parser = Parser::new_from_str(text);
@@ -80,7 +81,7 @@ struct Builder {
     part: usize,
     /// Containers that are still open, outermost first.
     open: Vec<Open>,
-    /// Finished values with an anchor, and how many values each holds.
+    /// Completed anchored nodes, each with the number of values that it contains.
     anchors: HashMap<usize, (SpannedNode, usize)>,
     values: usize,
     /// Where the last document began.
@@ -91,7 +92,7 @@ struct Builder {
 struct Open {
     position: Position,
     anchor: usize,
-    /// `values` when it was opened.
+    /// The value count when this container was opened.
     since: usize,
     of: Items,
 }
@@ -185,7 +186,7 @@ impl Builder {
         match self.open.last_mut().map(|open| &mut open.of) {
             None => match self.root.as_ref().map(|root| &root.value) {
                 None | Some(Value::Null) => self.root = Some(node),
-                // Behind a `---` at the end.
+                // A trailing `---` produces an empty document, which is ignored.
                 Some(_) if matches!(node.value, Value::Null) => {}
                 Some(_) => {
                     let message = "the file contains a second document";
@@ -207,7 +208,7 @@ impl Builder {
     }
 }
 
-/// The pairs, and those behind their merge keys (`<<: *name`) whose key is not there yet.
+/// Expands merge keys (`<<: *name`). Keys that are already present take precedence.
 fn merged(pairs: Vec<Pair>) -> Result<Vec<Pair>, Fault> {
     let is_merge =
         |(key, _): &Pair| matches!(&key.value, Value::Scalar { text, plain: true } if text == "<<");
@@ -268,7 +269,7 @@ fn syntax(error: &ScanError, text: &str) -> Fault {
     error_at(position, &message, hint)
 }
 
-/// The fault of the first mark up to line `last` by which git marks what it could not merge.
+/// Reports the first Git conflict marker up to line `last`.
 fn conflict(text: &str, last: u64) -> Option<Fault> {
     let marks = ["<<<<<<< ", "=======", ">>>>>>> "];
     let found = |line: &str| marks.iter().any(|mark| line.starts_with(mark));
@@ -278,12 +279,12 @@ fn conflict(text: &str, last: u64) -> Option<Fault> {
     Some(error_at(Position { part: 0, line, column: 1 }, message, hint))
 }
 
-/// The fault of the first space up to `line` that looks like one and is none to YAML: text that was
-/// copied out of a web page or a word processor has them.
+/// Reports the first Unicode space up to line `last` that YAML does not treat as whitespace. Text
+/// copied from a web page or word processor often contains them.
 fn odd_space(text: &str, last: u64) -> Option<Fault> {
     let odd = |c: char| (c.is_whitespace() && !c.is_ascii()) || c == '\u{200b}' || c == '\u{feff}';
     (1..=last).zip(text.lines()).find_map(|(line, text)| {
-        // Within texts and comments they do no harm.
+        // These characters are harmless inside strings and comments.
         let indent = text.len() - text.trim_start_matches([' ', '-']).len();
         let behind_key = text.find(": ").map_or(text.len(), |at| at + 1);
         let places = [Some(indent), text.find(':').filter(|at| *at < behind_key).map(|at| at + 1)];
@@ -294,7 +295,7 @@ fn odd_space(text: &str, last: u64) -> Option<Fault> {
     })
 }
 
-/// An address like `[::]:8080` without quotes, which YAML takes for a list.
+/// Finds an unquoted address such as `[::]:8080`, which YAML parses as a list.
 fn bare_ipv6(line: &str) -> Option<&str> {
     line.match_indices("]:").find_map(|(end, _)| {
         // No address is longer than 45 bytes.
@@ -381,7 +382,7 @@ mod tests {
         let text = "a:\n  b: 1\n<<<<<<< HEAD\n  c: 2\n=======\n  c: 3\n>>>>>>> other\n";
         let error = read(text).unwrap_err();
         assert_eq!((error.line, &*error.message), (Some(3), "unresolved merge conflict"));
-        // As UTF-16 without its mark reads.
+        // This is how UTF-16 without a byte order mark decodes as UTF-8.
         let error = read("a\0:\0 \x001\0").unwrap_err();
         assert!(error.hint.contains("UTF-8"), "{error:?}");
     }

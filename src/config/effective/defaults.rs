@@ -1,33 +1,33 @@
-//! Defaults that depend on what else is written. Where a key may not stand beside another, or would
-//! mean more than its default does, none is shown.
+//! Defaults that depend on other settings. No default is shown for a key that would conflict with
+//! another key, or that would change behavior if it were set explicitly.
 
 use crate::config::file::{File, Mapping, Retries, Yaml};
 use crate::config::plan::Plan;
 use crate::proxy::RulePlan;
 
-/// What holds where a key is not written.
+/// The value to show for a key that is not set.
 pub(super) enum Fill {
-    /// The default of its type.
+    /// The default from the file types.
     Default,
-    /// This.
+    /// A specific value.
     Value(Yaml),
-    /// This, which follows from the rest. Written out it would mean the same, and yet make another
-    /// digest: nodes that show it and nodes that do not would seem to differ.
+    /// A value derived from other settings. Setting it explicitly would have the same effect but
+    /// change the digest, so nodes would appear to have different configurations.
     Derived(Yaml),
-    /// Nothing that could be written.
+    /// No value is shown.
     Nothing,
 }
 
-/// What holds in the section `at`, of which `written` is there, without `key`.
+/// The value to show for `key` in the section at `at`, whose explicit settings are `written`.
 pub(super) fn fill(key: &str, at: &str, written: &Mapping, plan: &Plan) -> Fill {
     let has = |key: &str| written.contains_key(key);
     let is = |key: &str, word: &str| written.get(key).and_then(Yaml::as_str) == Some(word);
     let only_if = |holds: bool| if holds { Fill::Default } else { Fill::Nothing };
-    // The last name: `rules[3].routes[0]` is a route.
+    // Use the last path segment: `rules[3].routes[0]` is a route.
     let section = at.rsplit('.').next().unwrap_or_default();
     let section = section.split('[').next().unwrap_or_default();
     match (section, key) {
-        // What the plan makes of what is written is no default.
+        // For an explicitly set key, the plan holds the configured value rather than a default.
         ("", "workers") | ("cluster", "node_name") | ("rules", "name" | "slow_start")
             if has(key) =>
         {
@@ -57,11 +57,11 @@ pub(super) fn fill(key: &str, at: &str, written: &Mapping, plan: &Plan) -> Fill 
             Fill::Value(Yaml::Sequence(causes.map(|cause| cause.0.word().into()).collect()))
         }
         ("health_check", "on_down") => Fill::Value("keep".into()),
-        // Of cookies alone.
+        // These keys apply only to cookie-based sticky sessions.
         ("sticky", "name" | "ttl" | "path" | "domain" | "secure" | "same_site") => {
             only_if(!has("by") || is("by", "cookie"))
         }
-        // Of one of the two ways to ask who a client is.
+        // These keys apply to only one of the two authentication methods.
         ("auth", "timeout" | "backend_headers" | "client_headers") => only_if(has("forward")),
         ("circuit_breaker", "min_requests") => only_if(has("error_rate")),
         ("circuit_breaker", "open_for") => {
@@ -76,9 +76,9 @@ fn of_rule(key: &str, written: &Mapping, rule: &RulePlan) -> Fill {
         "name" => Fill::Derived((&*rule.name.0).into()),
         "http" if rule.http.is_some() => File::http_defaults().map_or(Fill::Nothing, Fill::Value),
         "http" => Fill::Nothing,
-        // It hangs on `balance`, and once it is written, it holds for every route.
+        // The default depends on `balance`, whereas an explicit value applies to every route.
         "slow_start" => Fill::Derived(format!("{}ns", rule.pool.slow_start.as_nanos()).into()),
-        // Clients that keep their backend by a hash have no other choice.
+        // Hash-based sticky sessions determine the balancing algorithm.
         "balance" => match written.get("sticky").and_then(|sticky| sticky.get("by")) {
             Some(by) if by.as_str() != Some("cookie") => Fill::Nothing,
             _ => Fill::Default,
@@ -87,7 +87,7 @@ fn of_rule(key: &str, written: &Mapping, rule: &RulePlan) -> Fill {
     }
 }
 
-/// The rule that `at` names.
+/// The rule that contains the field `at`.
 pub(super) fn rule_at<'p>(at: &str, plan: &'p Plan) -> Option<&'p RulePlan> {
     let index = at.strip_prefix("rules[")?.split(']').next()?;
     plan.rules.get(index.parse::<usize>().ok()?)
@@ -97,7 +97,7 @@ fn scope(plan: &Plan) -> Yaml {
     if plan.cluster.is_some() { "cluster" } else { "node" }.into()
 }
 
-/// What a bucket saves where nothing is said of it; `None`: no whole number, or there is no bucket.
+/// The default burst of a token bucket. `None` if it is not an integer or there is no bucket.
 fn burst(written: &Mapping) -> Option<Yaml> {
     if written.get("type").and_then(Yaml::as_str) == Some("fixed_window") {
         return None;

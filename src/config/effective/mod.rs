@@ -1,6 +1,5 @@
-//! The configuration as it holds: what the file says, with the defaults of what it does not say,
-//! without secrets. It is made from the text again whenever somebody asks, and can be read as a
-//! configuration that means the same.
+//! The effective configuration: explicit settings plus defaults, with secrets redacted. It is
+//! rebuilt from the source text on each request and can be loaded as an equivalent configuration.
 
 mod defaults;
 pub mod diff;
@@ -23,19 +22,21 @@ pub use render::Shown;
 use secrets::Secrets;
 use walk::{Mode, Walk};
 
-/// What is to be shown of a configuration.
+/// Selects the parts of a configuration to show.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShowOptions {
-    /// Only what differs from its default.
+    /// Show only settings that differ from their default.
     pub changed: bool,
-    /// Only this rule.
+    /// Show only this rule.
     pub rule: Option<String>,
 }
 
-/// Shows `plan`, which was loaded from a file, with the backends as `overridden`.
+/// Builds the effective configuration of `plan`, which must have been loaded from a file, with the
+/// backend overrides in `overridden` applied.
 ///
 /// # Errors
-/// Why it cannot be shown, in words.
+///
+/// Returns a message that explains why the configuration cannot be shown.
 pub fn show(
     plan: &Plan,
     options: &ShowOptions,
@@ -44,7 +45,7 @@ pub fn show(
     show_with(plan, options, overridden, false)
 }
 
-/// As [`show`]; `revealed`: with the secrets, for tests.
+/// Like [`show`], but tests can set `revealed` to include secrets.
 fn show_with(
     plan: &Plan,
     options: &ShowOptions,

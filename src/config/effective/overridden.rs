@@ -1,4 +1,4 @@
-//! Backends that operators have changed beside the file.
+//! Runtime backend overrides, merged into the effective configuration.
 
 use super::defaults::rule_at;
 use super::render::{Content, Node};
@@ -6,36 +6,36 @@ use crate::base::{Endpoint, RuleName};
 use crate::config::plan::Plan;
 use crate::upstream::PoolPlan;
 
-/// What an operator has ordered of a backend, as it holds now.
+/// An active operator override of a backend.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OverriddenBackend {
-    /// The rule, the route or its group, as commands know it.
+    /// The name of the rule, route or group, as used in commands.
     pub pool: RuleName,
-    /// The backend.
+    /// The backend's address.
     pub backend: Endpoint,
-    /// What became of it.
+    /// The effect of the override.
     pub change: BackendChange,
-    /// Who did it and when, in words.
+    /// Human-readable text that says who made the change and when.
     pub by: String,
 }
 
-/// What became of a backend.
+/// The effect of a backend override.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BackendChange {
-    /// It is there, though the file does not have it.
+    /// The backend was added at run time and is not in the file.
     Added {
-        /// Its weight.
+        /// The weight of the added backend.
         weight: u32,
     },
-    /// It is not there, though the file has it.
+    /// The backend is in the file but was removed at run time.
     Removed,
-    /// It has another weight.
+    /// The backend's weight is overridden.
     Weight(u32),
-    /// It gets no new connections.
+    /// The backend receives no new connections.
     Drained,
 }
 
-/// `items`, where they are the backends of a pool, with what was ordered of them.
+/// Applies overrides to `items` if they are the backends of a pool.
 pub(super) fn with_overrides(
     mut items: Vec<Node>,
     at: &str,
@@ -65,7 +65,7 @@ pub(super) fn with_overrides(
                 item.set("weight", Node::noted(weight, &format!("set {by}")));
             }
             (BackendChange::Drained, Some(item)) => item.note(&format!("drained {by}")),
-            // The file has changed since.
+            // The file has changed since the override was made.
             (BackendChange::Added { .. }, Some(_)) | (_, None) => {}
         }
     }
@@ -73,7 +73,7 @@ pub(super) fn with_overrides(
     items
 }
 
-/// The pool whose backends are the list `at`.
+/// The pool whose backend list is the field `at`.
 fn pool_at<'p>(at: &str, plan: &'p Plan) -> Option<&'p PoolPlan> {
     let owner = at.strip_suffix(".backends")?;
     let rule = rule_at(at, plan)?;

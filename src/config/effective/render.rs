@@ -1,4 +1,4 @@
-//! What is shown, as YAML with remarks and as JSON.
+//! Renders the effective configuration as commented YAML or as JSON.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -10,10 +10,10 @@ use crate::config::file::{Yaml, is_plain_text};
 use crate::config::positions::Positions;
 use crate::config::yaml::Position;
 
-/// Remarks begin in this column, where the line is not longer.
+/// Comments start in this column unless the line is longer.
 const COLUMN: usize = 56;
 
-/// A value, and a remark about it.
+/// A value with an optional comment.
 #[derive(Clone, Debug)]
 pub(super) struct Node {
     content: Content,
@@ -29,27 +29,27 @@ enum Origin {
     Override,
 }
 
-/// A value.
+/// The value of a node.
 #[derive(Clone, Debug)]
 pub(super) enum Content {
-    /// A text, a number or a boolean.
+    /// A string, number or boolean.
     Scalar(Yaml),
-    /// What follows from other values: in YAML a remark.
+    /// A value derived from other settings, rendered as a comment in YAML.
     Derived(Yaml),
-    /// A text that names variables, which may hold secrets.
+    /// A string with unexpanded variables, whose values may be secret.
     Variable(String),
     List(Vec<Node>),
     Section(Vec<(String, Node)>),
-    /// Nothing, and why: in YAML a remark.
+    /// An explanation in place of a value, rendered as a comment in YAML.
     Remark(String),
 }
 
-/// A configuration as it is shown.
+/// An effective configuration, ready to render.
 #[derive(Clone, Debug)]
 pub struct Shown(Node);
 
 impl Node {
-    /// One that says nothing about itself.
+    /// A node without a comment.
     pub(super) fn of(content: Content) -> Self {
         Node { content, remark: None, origin: Origin::File }
     }
@@ -67,7 +67,7 @@ impl Node {
         Node { content, remark: Some(remark.to_owned()), origin: Origin::Override }
     }
 
-    /// One that stands in the file at `position`, as far as that is known.
+    /// A node that is set in the file, at `position` if known.
     pub(super) fn written(content: Content, position: Option<(&Positions, Position)>) -> Self {
         let remark = position.map(|(positions, position)| match positions.file(position) {
             Some(file) => format!("{file}:{}", position.line),
@@ -76,7 +76,7 @@ impl Node {
         Node { remark, ..Node::of(content) }
     }
 
-    /// Puts `node` under `key`, in the place of what is there.
+    /// Stores `node` under `key`, replacing any existing entry.
     pub(super) fn set(&mut self, key: &str, node: Node) {
         let Content::Section(entries) = &mut self.content else { return };
         match entries.iter_mut().find(|(name, _)| name == key) {
@@ -85,7 +85,7 @@ impl Node {
         }
     }
 
-    /// Remarks on the first value of a section.
+    /// Attaches a comment to the value, or to the first value of a section.
     pub(super) fn note(&mut self, remark: &str) {
         match &mut self.content {
             Content::Section(entries) if !entries.is_empty() => entries[0].1.note(remark),
@@ -93,7 +93,7 @@ impl Node {
         }
     }
 
-    /// Keeps of a whole file only its rule number `rule`.
+    /// Removes everything from the root node except the rule at index `rule`.
     pub(super) fn keep_rule(&mut self, rule: usize) {
         let Content::Section(entries) = &mut self.content else { return };
         entries.retain(|(key, _)| key == "rules");
@@ -121,7 +121,7 @@ impl Node {
         })
     }
 
-    /// Adds to `found` what is to be said of each value, by its field.
+    /// Collects the comment of each value into `found`, keyed by field.
     fn remarks(&self, at: &str, found: &mut BTreeMap<String, String>) {
         match &self.content {
             Content::Section(entries) => {
@@ -147,7 +147,7 @@ impl Shown {
         Shown(root)
     }
 
-    /// As a configuration that can be read; remarks say where each value comes from.
+    /// Renders a loadable configuration, with comments that give the origin of each value.
     pub fn to_yaml(&self) -> String {
         let mut out = String::new();
         if let Content::Section(entries) = &self.0.content {
@@ -156,12 +156,12 @@ impl Shown {
         out
     }
 
-    /// The same for programs.
+    /// Renders the configuration as JSON.
     pub fn to_json(&self) -> Value {
         self.0.to_json().unwrap_or_default()
     }
 
-    /// Where each value that is not a default comes from, by its field: `rules[0].listen`.
+    /// The origin of each non-default value, keyed by field, such as `rules[0].listen`.
     pub fn origins(&self) -> BTreeMap<String, String> {
         let mut found = BTreeMap::new();
         self.0.remarks("", &mut found);
@@ -169,11 +169,11 @@ impl Shown {
     }
 }
 
-/// Writes the entries, `indent` spaces in; the first one behind `lead`.
+/// Writes the entries indented by `indent` spaces. A non-empty `lead` prefixes the first entry.
 fn write_section(out: &mut String, entries: &[(String, Node)], indent: usize, lead: &str) {
     let is_derived = |(_, node): &&(String, Node)| matches!(node.content, Content::Derived(_));
     let space = " ".repeat(indent);
-    // A remark cannot stand behind a dash.
+    // Derived values are comments, which cannot be the first entry after a list dash.
     for (count, (key, node)) in entries.iter().filter(|entry| !is_derived(entry)).enumerate() {
         let before = if count == 0 && !lead.is_empty() { lead } else { space.as_str() };
         write_value(out, &format!("{before}{}:", quoted(key)), node, indent);
@@ -183,7 +183,7 @@ fn write_section(out: &mut String, entries: &[(String, Node)], indent: usize, le
     }
 }
 
-/// Writes what stands behind `key`, a key or the dash of an item.
+/// Writes `node` after `key`, which is a mapping key or the dash of a list item.
 fn write_value(out: &mut String, key: &str, node: &Node, indent: usize) {
     match &node.content {
         Content::Section(entries) if entries.is_empty() => write_line(out, key, "{}", node),
@@ -227,7 +227,7 @@ fn write_line(out: &mut String, key: &str, value: &str, node: &Node) {
 fn flat(content: &Content) -> String {
     match content {
         Content::Scalar(value) | Content::Derived(value) => match value {
-            // What looks like a variable is none any more.
+            // Escape `${` so that it is not expanded when the output is loaded.
             Yaml::String(text) => quoted(&text.replace("${", "$${")),
             Yaml::Number(number) => match number.as_f64() {
                 // Unlike YAML's own formatting, this never uses an exponent, which a rate may not have.
@@ -242,7 +242,7 @@ fn flat(content: &Content) -> String {
     }
 }
 
-/// `text` as YAML takes it for a text.
+/// Quotes `text` if YAML would not otherwise parse it as a string.
 fn quoted(text: &str) -> String {
     if is_plain_text(text) {
         return text.to_owned();
@@ -266,7 +266,7 @@ fn quoted(text: &str) -> String {
     quoted
 }
 
-/// Times and sizes as people write them; the types of the file count in nanoseconds and bytes.
+/// Formats durations and sizes in readable units. The file types use nanoseconds and bytes.
 fn friendly(value: Yaml) -> Yaml {
     let Yaml::String(text) = &value else { return value };
     let nanoseconds = text.strip_suffix("ns").and_then(|number| number.parse::<u128>().ok());
@@ -290,7 +290,7 @@ fn friendly(value: Yaml) -> Yaml {
     }
 }
 
-/// A share as people write it; the types of the file write a fraction, which nobody may.
+/// Formats a ratio as a percentage. The file types serialize a fraction, which is not valid input.
 pub(super) fn percentage(fraction: &str) -> Yaml {
     match fraction.parse::<f64>() {
         Ok(share) => format!("{}%", (share * 1e5).round() / 1e3).into(),

@@ -1,7 +1,8 @@
-//! What is left out because it may be a secret: passwords of checks, credentials in headers and in
-//! URLs. A text stands in its place that can be read where the secret could, the same for equal
-//! secrets: what is told apart by them stays apart. Of what comes from the environment nobody knows
-//! whether it is secret: only the names of its variables are shown.
+//! Redacts possible secrets: health check passwords, and credentials in headers and URLs.
+//!
+//! Each secret is replaced by a placeholder that is valid in the same position. Equal secrets get
+//! the same placeholder, so settings that differ only in a secret remain distinct. Any environment
+//! value may be a secret, so only variable names are shown.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -11,21 +12,21 @@ use crate::base::secrecy::{looks_secret, names_scheme, names_secret};
 use crate::config::variables::{self, Environment};
 use crate::config::yaml::{Position, SpannedNode, Value};
 
-/// Words by which a text that is sent to a backend logs in.
+/// Words that suggest that a payload sent to a backend contains credentials.
 const LOGINS: &[&str] = &["auth", "login", "pass", "secret", "token", "user"];
 
-/// The texts that name variables which are set, by their position.
+/// Values that reference set variables, unexpanded and keyed by position.
 type Named = HashMap<(usize, u64, u64), String>;
 
 /// The secrets that were found.
 pub(super) struct Secrets {
     named: Named,
-    /// Nothing is hidden.
+    /// Disables redaction.
     revealed: bool,
     numbers: RefCell<HashMap<String, usize>>,
 }
 
-/// The texts of `tree` that name variables, before those are filled in.
+/// Collects the values in `tree` that reference variables. Call it before substitution.
 pub(super) fn with_variables(tree: &SpannedNode, environment: Environment<'_>) -> Named {
     fn below(node: &SpannedNode, environment: Environment<'_>, found: &mut Named) {
         match &node.value {
@@ -35,7 +36,7 @@ pub(super) fn with_variables(tree: &SpannedNode, environment: Environment<'_>) -
             }
             Value::Scalar { text, .. } if text.contains("${") => {
                 let named = variables::named(text, environment);
-                // Without one that is set, all of it is the file's own.
+                // If no referenced variable is set, the value comes entirely from the file.
                 if named.contains("${") {
                     found.insert(place(node.position), named);
                 }
@@ -57,7 +58,7 @@ impl Secrets {
         Secrets { named, revealed, numbers: RefCell::default() }
     }
 
-    /// The text in place of `secret`, in which the names of variables stay.
+    /// The placeholder for `secret`. Variable names are preserved.
     pub(super) fn hide(&self, secret: &str) -> String {
         if self.revealed {
             return secret.to_owned();
@@ -83,12 +84,12 @@ impl Secrets {
         format!("(hidden {})", numbers.entry(secret.to_owned()).or_insert(next))
     }
 
-    /// Where the value at `position` comes from variables, the text that names them.
+    /// The unexpanded text of the value at `position`, if it uses variables.
     pub(super) fn named(&self, position: Position) -> Option<&str> {
         self.named.get(&place(position)).map(String::as_str)
     }
 
-    /// What may be shown of the header `name`.
+    /// Redacts the value of the header `name`.
     pub(super) fn header(&self, name: &str, value: &str) -> String {
         match names_secret(name) || looks_secret(value) {
             true => self.hide(value),
@@ -96,7 +97,7 @@ impl Secrets {
         }
     }
 
-    /// What may be shown of a text that backends are sent.
+    /// Redacts a payload that is sent to backends.
     pub(super) fn sent(&self, text: &str) -> String {
         let lower = text.to_ascii_lowercase();
         match LOGINS.iter().any(|word| lower.contains(word)) || looks_secret(text) {
@@ -105,7 +106,7 @@ impl Secrets {
         }
     }
 
-    /// `text` without the passwords and secret parameters of the URLs and paths in it.
+    /// Redacts passwords and secret query parameters from the URLs and paths in `text`.
     pub(super) fn in_url(&self, text: &str) -> String {
         let is_scheme = |name: &str| {
             !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c))
@@ -158,7 +159,7 @@ impl Secrets {
         shown
     }
 
-    /// As [`Hidden::hide`], in signs that a URL may hold.
+    /// Like `hide`, but uses only characters that are valid in a URL.
     fn hide_word(&self, secret: &str) -> String {
         if self.revealed {
             return secret.to_owned();
@@ -167,8 +168,8 @@ impl Secrets {
     }
 }
 
-/// Whether `text`, which stands beside a variable, only says what the variable holds: `Bearer `,
-/// `AUTH `, or the end of a line.
+/// Whether `text`, which is adjacent to a variable, is only framing such as `Bearer `, `AUTH ` or a
+/// line ending.
 fn leads_to_secret(text: &str) -> bool {
     let text = text.replace("\\r", "").replace("\\n", "");
     let word = text.trim_matches(|sign: char| !sign.is_alphanumeric());

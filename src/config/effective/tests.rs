@@ -3,7 +3,7 @@ use std::path::Path;
 use super::*;
 use crate::config::{Loaded, parse, parse_in};
 
-/// Asserts that what is shown of `loaded` is a configuration that means the same.
+/// Asserts that the effective configuration of `loaded` loads as an equivalent configuration.
 #[track_caller]
 pub(in crate::config) fn assert_shown_alike(loaded: &Loaded) {
     let dir = loaded.plan.written.dir.clone();
@@ -15,7 +15,7 @@ pub(in crate::config) fn assert_shown_alike(loaded: &Loaded) {
                 .unwrap_or_else(|errors| panic!("{errors}\nof what is shown:\n{shown}"));
             if revealed {
                 assert_eq!(again.plan, loaded.plan, "{shown}");
-                // A default that is written out must not look like a mistake.
+                // An explicit default must not cause a new warning.
                 let known = |text: &str| loaded.warnings.iter().any(|known| known.message == text);
                 let new = again.warnings.iter().find(|warning| !known(&warning.message));
                 assert!(new.is_none(), "{new:?} of\n{shown}");
@@ -34,7 +34,7 @@ fn shown(text: &str, changed: bool) -> String {
     show(&plan(text), &ShowOptions { changed, rule: None }, &[]).unwrap().to_yaml()
 }
 
-/// The line of `yaml` that has `key`, without the spaces that align its remark.
+/// The line of `yaml` that contains `key`, without the padding before its comment.
 #[track_caller]
 fn line(yaml: &str, key: &str) -> String {
     let found = yaml.lines().find(|line| line.trim_start_matches([' ', '-']).starts_with(key));
@@ -224,7 +224,7 @@ fn backends_are_shown_as_operators_have_changed_them() {
         of("web", 2, BackendChange::Weight(7)),
         of("web", 3, BackendChange::Drained),
         of("web/api", 4, BackendChange::Added { weight: 2 }),
-        // The file has it by now.
+        // This backend has since been added to the file.
         of("web/api", 1, BackendChange::Added { weight: 2 }),
     ];
     let shown = show(&plan(text), &ShowOptions::default(), &changes).unwrap();

@@ -1,5 +1,5 @@
-//! From a checked file to what is shown: every key in the order of the schema, each with where it
-//! comes from.
+//! Builds the effective configuration from a checked file, listing keys in schema order with the
+//! origin of each.
 
 use std::path::{Path, absolute};
 
@@ -14,18 +14,18 @@ use crate::config::scalars::{boolean, is_word};
 use crate::config::schema::{self, Key, Kind, Presence};
 use crate::config::yaml::Position;
 
-/// What becomes of keys that are not written, and of those that are written with their default.
+/// Controls whether unset keys and keys set to their default are shown.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mode {
     /// Every key.
     Full,
-    /// Only what is written.
+    /// Only explicitly set keys.
     Written,
-    /// Only what is written and differs from the default.
+    /// Only explicitly set keys that differ from their default.
     Changed,
 }
 
-/// The way through a file.
+/// The context for traversing a file.
 pub(super) struct Walk<'a> {
     pub(super) plan: &'a Plan,
     pub(super) positions: &'a Positions,
@@ -34,10 +34,10 @@ pub(super) struct Walk<'a> {
     pub(super) overridden: &'a [OverriddenBackend],
 }
 
-/// A value as the types of the file write it, and its default.
+/// A value as serialized by the file types, and its default.
 type Filled<'a> = (&'a Yaml, &'a Yaml);
 
-/// `checked` with its sections and lists, and without what is written there.
+/// Keeps the sections and lists of `checked` and removes its scalar values.
 pub(super) fn without_values(checked: &Yaml) -> Yaml {
     match checked {
         Yaml::Mapping(map) => {
@@ -47,14 +47,14 @@ pub(super) fn without_values(checked: &Yaml) -> Yaml {
                 sections.map(|(key, value)| (key.clone(), without_values(value))).collect(),
             )
         }
-        // Each item keeps its place.
+        // Preserve item indexes.
         Yaml::Sequence(items) => Yaml::Sequence(items.iter().map(without_values).collect()),
         _ => Yaml::Null,
     }
 }
 
 impl Walk<'_> {
-    /// The whole file.
+    /// Builds the root node.
     pub(super) fn file(&self, checked: &Yaml, filled: Filled<'_>, mode: Mode) -> Node {
         let empty = Mapping::new();
         let written = checked.as_mapping().unwrap_or(&empty);
@@ -69,7 +69,7 @@ impl Walk<'_> {
         at: &str,
         mode: Mode,
     ) -> Vec<(String, Node)> {
-        // What is switched off has no defaults that matter.
+        // The defaults of a disabled section are irrelevant.
         let off = written.get("enabled") == Some(&Yaml::Bool(false));
         let mode = if off { Mode::Written } else { mode };
         let mut shown = Vec::new();
@@ -103,7 +103,7 @@ impl Walk<'_> {
         shown
     }
 
-    /// `None`: it is the default, and only what differs is shown.
+    /// Returns `None` if the value is the default and only changes are shown.
     fn written(
         &self,
         kind: &'static Kind,
@@ -127,7 +127,7 @@ impl Walk<'_> {
                 Yaml::Mapping(map),
             ) => {
                 let entries = self.section(keys, map, filled, at, mode);
-                // A section that says only what holds anyway may mean something by being there.
+                // A section's presence may matter even if it contains only defaults.
                 Content::Section(match entries.is_empty() && !map.is_empty() {
                     true => self.section(keys, map, filled, at, Mode::Written),
                     false => entries,
@@ -141,7 +141,7 @@ impl Walk<'_> {
                 let node = |(i, value): (usize, &Yaml)| {
                     let of = |list: &Yaml| match list {
                         Yaml::Sequence(list) => list.get(i).cloned().unwrap_or_default(),
-                        // One alone is not written as a list.
+                        // A single item is not serialized as a list.
                         one => one.clone(),
                     };
                     let here = if alone { at.to_owned() } else { format!("{at}[{i}]") };
@@ -189,7 +189,7 @@ impl Walk<'_> {
         Some(Node::written(content, origin))
     }
 
-    /// The value of a header.
+    /// Builds the node for a header value, with secrets redacted.
     fn header(&self, name: &str, value: &str, at: &str) -> Node {
         Node::of(match self.named(at) {
             Some(named) => Content::Variable(self.hidden.header(name, named)),
@@ -197,12 +197,12 @@ impl Walk<'_> {
         })
     }
 
-    /// Where the value at `at` comes from variables, the text that names them.
+    /// The unexpanded text of the value at `at`, if it uses variables.
     fn named(&self, at: &str) -> Option<&str> {
         self.hidden.named(self.position(at)?)
     }
 
-    /// What may be shown of `text`, which comes to `value`.
+    /// The display form of `text`, with secrets redacted. `value` is its canonical form.
     fn text(&self, kind: &'static Kind, text: &str, value: &Yaml, at: &str) -> String {
         match kind {
             Kind::Secret(_) => self.hidden.hide(text),
@@ -213,13 +213,13 @@ impl Walk<'_> {
         }
     }
 
-    /// Where the value at `at` is written. A shorthand stands where its section would.
+    /// The position of the field `at`. A shorthand value uses the position of its section.
     fn position(&self, at: &str) -> Option<Position> {
         let fields = &self.positions.fields;
         fields.get(at).or_else(|| fields.get(at.rsplit_once('.')?.0)).copied()
     }
 
-    /// An item of a list is there whatever it says.
+    /// Builds a list item, which is shown even if it has only default values.
     fn item(
         &self,
         kind: &'static Kind,
@@ -233,7 +233,7 @@ impl Walk<'_> {
         node.unwrap_or_else(|| Node::of(Content::Scalar(Yaml::Null)))
     }
 
-    /// `None`: without a value there is nothing to write.
+    /// Builds the node for a default. Returns `None` if there is no value to show.
     fn default(&self, kind: &'static Kind, value: &Yaml, at: &str) -> Option<Node> {
         let content = match (kind, value) {
             (_, Yaml::Null) => return None,
@@ -259,7 +259,8 @@ impl Walk<'_> {
         Some(Node::default(content))
     }
 
-    /// A path that means the same wherever it is read: `text`, which comes to `path`.
+    /// Formats a path so that it does not depend on where the output is loaded. `text` is the
+    /// written form of `path`.
     fn path(&self, text: &str, path: &str, at: &str) -> String {
         let is_output = at == "access_log" || at.ends_with("access_log.output");
         let words = ["stdout", "stderr", "none"];

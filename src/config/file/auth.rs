@@ -1,4 +1,4 @@
-//! `auth:` as written.
+//! The `auth:` section.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{BackendTls, Items, Scalar, seconds};
 use crate::config::url::Url;
 
-/// Of a rule, or of a route in place of the rule's.
+/// Authentication settings of a rule or route. A route's settings replace the rule's.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(in crate::config) struct Auth {
@@ -44,7 +44,7 @@ impl Default for Auth {
 }
 
 impl Auth {
-    /// Disabled; its other keys do not matter then.
+    /// A disabled section, whose other keys are ignored.
     pub(in crate::config) fn off() -> Self {
         Auth { enabled: false, ..Auth::default() }
     }

@@ -1,4 +1,4 @@
-//! `compression:` as written.
+//! The `compression:` section.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,19 +6,19 @@ use super::{Items, Scalar};
 use crate::config::scalars::Size;
 use crate::http::compression::{Coding, CompressionPlan};
 
-/// Of a rule or a route.
+/// Compression settings of a rule or route.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(in crate::config) struct Compression {
     pub(in crate::config) enabled: bool,
     pub(in crate::config) algorithms: Items<Algorithm>,
     pub(in crate::config) min_size: Scalar<Size>,
-    /// `None`: what is worth it.
+    /// `None` selects the default compressible types.
     pub(in crate::config) types: Option<Items<String>>,
 }
 
 impl Compression {
-    /// None, though the rule has some.
+    /// A disabled section, which overrides the rule's compression.
     pub(super) fn off() -> Self {
         Compression { enabled: false, ..Compression::default() }
     }

@@ -1,4 +1,4 @@
-//! Routes and `http:` as written.
+//! The `routes:` and `http:` sections.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -17,8 +17,7 @@ use crate::http::retry::RetryPlan;
 use crate::proxy::http_plan::HttpOptions;
 use crate::upstream;
 
-/// What a route takes from its rule unless it has its own: how backends are chosen, checked and
-/// reached.
+/// Backend settings that a route inherits from its rule unless it overrides them.
 pub(in crate::config) const INHERITED: &[&str] = &[
     "balance",
     "health_check",
@@ -39,19 +38,19 @@ pub(in crate::config) const INHERITED: &[&str] = &[
 /// `error_pages:`, by status or class.
 pub(in crate::config) type ErrorPages = BTreeMap<String, Items<PathBuf>>;
 
-/// Without the files, which each node may have elsewhere.
+/// Serializes only the statuses, because file paths may differ between nodes.
 pub(super) fn names<S: Serializer>(pages: &ErrorPages, to: S) -> Result<S::Ok, S::Error> {
     to.collect_seq(pages.keys())
 }
 
-/// `http:` of a rule or a route; what is left out is the rule's, or the default.
+/// `http:` of a rule or route. Unset keys use the rule's value or the default.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(in crate::config) struct Http {
     pub(in crate::config) path: Option<PathForm>,
     pub(in crate::config) backend_reuse: Option<BackendReuse>,
     pub(in crate::config) backend_protocol: Option<BackendProtocol>,
-    /// 0: any.
+    /// 0 means unlimited.
     pub(in crate::config) max_body: Option<Scalar<Size>>,
     pub(in crate::config) max_header: Option<Scalar<Size>>,
     pub(in crate::config) header_timeout: Option<Scalar<Duration>>,
@@ -118,7 +117,7 @@ impl From<BackendProtocol> for upstream::BackendProtocol {
     }
 }
 
-/// A route. Its settings of backends are `None` where those of the rule hold.
+/// A route. Backend settings that are `None` are inherited from the rule.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(in crate::config) struct Route {
@@ -143,7 +142,7 @@ pub(in crate::config) struct Route {
     pub(in crate::config) connect_attempts: Option<u32>,
     pub(in crate::config) backend_connection_limit: Option<BackendConnectionLimit>,
     pub(in crate::config) backend_queue: Option<BackendQueue>,
-    /// Disabled: none, though the rule has some.
+    /// A disabled section overrides the rule's backend TLS.
     pub(in crate::config) backend_tls: Option<BackendTls>,
     #[serde(serialize_with = "single_or_list")]
     pub(in crate::config) rate_limit: Items<RateLimit>,
@@ -155,10 +154,10 @@ pub(in crate::config) struct Route {
     pub(in crate::config) http: Http,
     #[serde(serialize_with = "names", skip_serializing_if = "BTreeMap::is_empty")]
     pub(in crate::config) error_pages: ErrorPages,
-    /// In place of the rule's; disabled: nobody judges, though the rule has somebody.
+    /// Replaces the rule's `auth`. A disabled section turns authentication off for this route.
     pub(in crate::config) auth: Option<Auth>,
     pub(in crate::config) retries: Option<Retries>,
-    /// Disabled: none, though the rule has some.
+    /// A disabled section overrides the rule's compression.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::config) compression: Option<Compression>,
 }
@@ -225,7 +224,7 @@ impl HeaderValues {
 #[serde(default, deny_unknown_fields)]
 pub(in crate::config) struct Group {
     pub(in crate::config) weight: u32,
-    /// `None`: refused.
+    /// `None` if the value was rejected.
     pub(in crate::config) backends: Option<Items<Backend>>,
 }
 
@@ -238,7 +237,7 @@ impl Default for Group {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(in crate::config) struct Redirect {
-    /// `None`: refused.
+    /// `None` if the value was rejected.
     pub(in crate::config) to: Option<String>,
     pub(in crate::config) status: u16,
 }
@@ -273,7 +272,7 @@ pub(in crate::config) struct Headers {
 }
 
 impl Headers {
-    /// Whether nothing is changed.
+    /// Whether there are no header edits.
     pub(super) fn is_empty(&self) -> bool {
         self.set.is_empty() && self.add.is_empty() && self.remove.is_empty()
     }

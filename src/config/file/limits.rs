@@ -1,4 +1,4 @@
-//! Limits and access as written.
+//! Limit and access control sections.
 
 use std::time::Duration;
 
@@ -14,8 +14,8 @@ use crate::traffic;
 pub(in crate::config) struct RateLimit {
     pub(in crate::config) enabled: bool,
     pub(in crate::config) requests_per_second: Option<f64>,
-    /// The better word for it in a TCP rule. [`RateLimit::settle`] moves it there: both words come
-    /// to the same digest, also on nodes that know only one.
+    /// The preferred name for `requests_per_second` in a TCP rule. [`RateLimit::settle`] moves the
+    /// value to that field, so that the digest matches on nodes that know only that name.
     #[serde(skip_serializing)]
     pub(in crate::config) connections_per_second: Option<f64>,
     pub(in crate::config) burst: Option<u32>,
@@ -40,8 +40,7 @@ pub(in crate::config) struct RateLimit {
 }
 
 impl RateLimit {
-    /// Has the rate in one field, whichever word it was written with. The other one stays only where
-    /// both were written.
+    /// Moves `connections_per_second` to `requests_per_second`, unless both are set.
     pub(in crate::config) fn settle(&mut self) {
         if self.requests_per_second.is_none() {
             self.requests_per_second = self.connections_per_second.take();
@@ -49,8 +48,7 @@ impl RateLimit {
     }
 }
 
-/// Left out as long as it is the default: nodes of released versions do not know the key, and
-/// compare digests with this one.
+/// Omits a key at its default, so that the digest matches released versions that lack the key.
 pub(super) fn is_false(value: &bool) -> bool {
     !value
 }
@@ -130,12 +128,12 @@ pub(in crate::config) enum LimitKey {
     Rule,
     Identity,
     User,
-    /// The value of the field of this name, which is in lower case.
+    /// The value of the header with this lowercase name.
     Header(String),
 }
 
 impl From<String> for LimitKey {
-    /// The schema lets only these pass.
+    /// The schema has already rejected any other value.
     fn from(text: String) -> Self {
         match text.as_str() {
             "rule" => LimitKey::Rule,
@@ -175,7 +173,7 @@ pub(in crate::config) struct ConnectionLimit {
     pub(in crate::config) per_client: Option<u32>,
     pub(in crate::config) total: Option<u32>,
     pub(in crate::config) scope: Option<Scope>,
-    /// Of requests, in a route.
+    /// The request queue of a route.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::config) queue: Option<BackendQueue>,
 }

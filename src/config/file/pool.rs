@@ -1,4 +1,4 @@
-//! Backends and how they are used, as written.
+//! Backend and pool settings.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ pub(in crate::config) enum Balance {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(in crate::config) struct Backend {
-    /// `None`: refused.
+    /// `None` if the value was rejected.
     pub(in crate::config) address: Option<Scalar<BackendAddress>>,
     pub(in crate::config) weight: u32,
     pub(in crate::config) backup: bool,
@@ -59,7 +59,7 @@ pub(in crate::config) struct HealthCheck {
     pub(in crate::config) host: Option<String>,
     pub(in crate::config) expect_status: Option<Items<Scalar<Statuses>>>,
     pub(in crate::config) expect_body: Option<String>,
-    // Left out where they say nothing: released versions do not know them, and come to the same digest.
+    // Omitted at their defaults, so that the digest matches released versions that lack these keys.
     #[serde(skip_serializing_if = "OnDown::is_default")]
     pub(in crate::config) on_down: OnDown,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -175,7 +175,7 @@ pub(in crate::config) struct BackendConnectionLimit {
     pub(in crate::config) limit: Option<u32>,
     #[serde(default)]
     pub(in crate::config) scope: Option<Scope>,
-    // Left out where it says nothing, as above.
+    // Omitted at its default, so that the digest matches released versions.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(in crate::config) adaptive: bool,
 }

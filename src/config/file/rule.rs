@@ -1,4 +1,4 @@
-//! A rule as written.
+//! An item of `rules:`.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -22,7 +22,7 @@ pub(in crate::config) struct Rule {
     pub(in crate::config) listen: Items<Scalar<SocketAddr>>,
     pub(in crate::config) protocol: Protocol,
     pub(in crate::config) balance: Balance,
-    /// `None`: not written, or refused.
+    /// `None` if the value is absent or was rejected.
     pub(in crate::config) backends: Option<Items<Backend>>,
     pub(in crate::config) health_check: HealthCheck,
     pub(in crate::config) outlier: Outlier,
@@ -35,7 +35,7 @@ pub(in crate::config) struct Rule {
     pub(in crate::config) idle_timeout: Scalar<Duration>,
     pub(in crate::config) backend_connection_limit: Option<BackendConnectionLimit>,
     pub(in crate::config) backend_queue: BackendQueue,
-    /// In an HTTP rule any number.
+    /// An HTTP rule may have multiple limits.
     #[serde(serialize_with = "single_or_list")]
     pub(in crate::config) rate_limit: Items<RateLimit>,
     pub(in crate::config) connection_limit: ConnectionLimit,
@@ -45,7 +45,7 @@ pub(in crate::config) struct Rule {
     pub(in crate::config) tls: Option<Tls>,
     pub(in crate::config) backend_tls: Option<BackendTls>,
     pub(in crate::config) authorization: Option<Authorization>,
-    // Left out where it is not written: released versions do not know it, and come to the same digest.
+    // Omitted when unset, so that the digest matches released versions that lack this key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::config) sticky: Option<Sticky>,
     pub(in crate::config) http: Http,

@@ -1,4 +1,4 @@
-//! `sticky:` as written.
+//! The `sticky:` section.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::http::cookie;
 pub(in crate::config) struct Sticky {
     pub(in crate::config) by: StickyBy,
     pub(in crate::config) name: String,
-    /// 0: as long as the client runs.
+    /// 0 means a session cookie.
     pub(in crate::config) ttl: Scalar<Duration>,
     pub(in crate::config) path: String,
     pub(in crate::config) domain: Option<ServerName>,
@@ -39,14 +39,14 @@ impl Default for Sticky {
 pub(in crate::config) enum StickyBy {
     Cookie,
     Client,
-    /// The value of the field of this name, which is in lower case.
+    /// The value of the header with this lowercase name.
     Header(String),
-    /// Nothing, though the rule says something.
+    /// Disables the sticky sessions inherited from the rule.
     None,
 }
 
 impl From<String> for StickyBy {
-    /// The schema lets only these pass.
+    /// The schema has already rejected any other value.
     fn from(text: String) -> Self {
         match text.as_str() {
             "client" => StickyBy::Client,

@@ -1,4 +1,4 @@
-//! TLS, authorization and PROXY headers as written.
+//! TLS, authorization and PROXY protocol sections.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -90,7 +90,7 @@ pub(in crate::config) enum MinVersion {
 #[serde(default, deny_unknown_fields)]
 pub(in crate::config) struct Certificate {
     pub(in crate::config) server_name: Option<ServerName>,
-    /// `None`: refused; the same for `key`.
+    /// `None` if the value was rejected, as for `key`.
     pub(in crate::config) cert: Option<PathBuf>,
     pub(in crate::config) key: Option<PathBuf>,
     pub(in crate::config) ocsp: Option<PathBuf>,
@@ -131,7 +131,7 @@ impl Default for BackendTls {
 }
 
 impl BackendTls {
-    /// Disabled; its other keys do not matter then.
+    /// A disabled section, whose other keys are ignored.
     pub(in crate::config) fn off() -> Self {
         BackendTls { enabled: false, ..BackendTls::default() }
     }
@@ -157,11 +157,11 @@ pub(in crate::config) enum Permission {
     Deny,
 }
 
-/// A rule of authorization, from either form.
+/// An authorization rule, parsed from the short or the long form.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(try_from = "WrittenRule")]
 pub(in crate::config) struct AuthorizationRule {
-    /// `None`: refused; the same for `action`.
+    /// `None` if the value was rejected, as for `action`.
     pub(in crate::config) identity: Option<String>,
     pub(in crate::config) action: Option<Permission>,
     pub(in crate::config) backend: Option<Scalar<Endpoint>>,

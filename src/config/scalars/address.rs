@@ -1,4 +1,4 @@
-//! Addresses: to listen on, of backends, and of networks.
+//! Listen addresses, backend addresses and networks.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -86,16 +86,16 @@ impl ConfigScalar for Endpoint {
     }
 }
 
-/// The address of a backend, and what a URL's scheme says of TLS.
+/// A backend address, with the TLS setting implied by its URL scheme.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::config) struct BackendAddress {
     pub(in crate::config) endpoint: Endpoint,
-    /// `https://` or `http://`.
+    /// `Some(true)` for `https://` and `Some(false)` for `http://`.
     pub(in crate::config) tls: Option<bool>,
 }
 
 impl ConfigScalar for BackendAddress {
-    /// An endpoint, also as a URL without a path: `tcp://`, `http://`, `https://`.
+    /// Parses an endpoint, or a `tcp://`, `http://` or `https://` URL without a path.
     fn parse(text: &str) -> Result<Self, Problem> {
         let Some((scheme, rest)) = text.split_once("://") else {
             return Ok(BackendAddress { endpoint: Endpoint::parse(text)?, tls: None });
@@ -128,7 +128,7 @@ impl ConfigScalar for BackendAddress {
         Ok(BackendAddress { endpoint, tls })
     }
 
-    /// TLS counts where it is written out.
+    /// Omits the scheme, because TLS enters the digest through the TLS settings.
     fn canonical(&self) -> String {
         self.endpoint.canonical()
     }

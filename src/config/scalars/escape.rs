@@ -1,9 +1,8 @@
-//! Texts with bytes that cannot be written.
+//! Escape sequences for non-printable bytes.
 
 use crate::config::error::{Problem, quote};
 
-/// The bytes of a text in which `\r`, `\n`, `\t`, `\0`, `\\` and `\x00` to `\xff` stand for what
-/// cannot be written.
+/// Decodes the escapes `\r`, `\n`, `\t`, `\0`, `\\` and `\x00` to `\xff`.
 pub(in crate::config) fn unescape(text: &str) -> Result<Vec<u8>, Problem> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text;
@@ -38,7 +37,7 @@ pub(in crate::config) fn unescape(text: &str) -> Result<Vec<u8>, Problem> {
     Ok(bytes)
 }
 
-/// The byte that two hex digits at the beginning of `text` say.
+/// Decodes the two hex digits at the start of `text`.
 fn hex_byte(text: &str) -> Option<u8> {
     let digits = text.get(..2).filter(|digits| digits.bytes().all(|b| b.is_ascii_hexdigit()))?;
     u8::from_str_radix(digits, 16).ok()

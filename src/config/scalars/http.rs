@@ -1,4 +1,4 @@
-//! What HTTP has words for: statuses, methods, and failures after which a request is sent again.
+//! HTTP scalars: status codes, methods and retry conditions.
 
 use super::{ConfigScalar, is_word};
 use crate::config::error::{Problem, quote};
@@ -33,21 +33,21 @@ impl ConfigScalar for Statuses {
     }
 }
 
-/// What has gone wrong with a try that is followed by another one.
+/// A failure that triggers a retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::config) enum RetryCause {
-    /// No backend could be connected to.
+    /// The connection to the backend could not be established.
     Connect,
-    /// A backend has ended the connection without an answer.
+    /// The backend closed the connection without a response.
     Refused,
-    /// It has answered with one of these, from and to.
+    /// The response status is in this inclusive range.
     Statuses(u16, u16),
-    /// It has refused a call of gRPC with this status.
+    /// The gRPC call failed with this status.
     Grpc(GrpcStatus),
 }
 
 impl RetryCause {
-    /// As it is written.
+    /// The spelling used in the configuration.
     pub(in crate::config) fn word(self) -> String {
         match self {
             RetryCause::Connect => "connect".to_owned(),
@@ -91,14 +91,14 @@ impl ConfigScalar for RetryCause {
     }
 }
 
-/// Methods by which requests may be repeated.
+/// Request methods that may be retried.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::config) enum RetryMethod {
-    /// Those that HTTP calls idempotent.
+    /// The methods that HTTP defines as idempotent.
     Idempotent,
-    /// Any.
+    /// All methods.
     All,
-    /// This one.
+    /// A specific method.
     One(String),
 }
 

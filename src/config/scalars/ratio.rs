@@ -1,4 +1,4 @@
-//! Shares of a whole.
+//! Percentages.
 
 use super::ConfigScalar;
 use crate::base::Ratio;

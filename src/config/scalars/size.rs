@@ -1,4 +1,4 @@
-//! Numbers of bytes.
+//! Byte sizes.
 
 use std::ops::RangeInclusive;
 
@@ -26,7 +26,7 @@ impl ConfigScalar for Size {
         };
         u64::try_from((thousandths << shift) / 1000)
             .ok()
-            // The most that system calls take; sums of a few such sizes fit in a u64.
+            // System calls accept at most `i64::MAX`, and the sum of two sizes fits in a `u64`.
             .filter(|bytes| *bytes <= i64::MAX as u64)
             .map(Size)
             .ok_or_else(|| {
@@ -60,8 +60,8 @@ impl Size {
     }
 }
 
-/// What to write for a text that is no size, or could be two: `10M` has 10485760 bytes to nginx and
-/// 10000000 to a maker of disks.
+/// The error for an invalid or ambiguous size. For example, `10M` is 10485760 bytes in nginx but
+/// 10000000 bytes in SI units.
 fn no_size(text: &str) -> Problem {
     match readings(text, 0..=u64::MAX) {
         Some(valid) if !valid.is_empty() => ambiguous(text, &valid),
@@ -77,7 +77,7 @@ fn ambiguous(text: &str, readings: &[String]) -> Problem {
     Problem::new(message, format!("write `{}`", readings.join("` or `")))
 }
 
-/// The binary and the decimal reading of a text such as `10M`, as far as they are within `range`.
+/// The binary and decimal interpretations of a size such as `10M` that are within `range`.
 fn readings(text: &str, range: RangeInclusive<u64>) -> Option<Vec<String>> {
     let (number, unit) = number_and_unit(text);
     let (prefix, power) = ["K", "M", "G", "T"].into_iter().zip(1..).find(|(prefix, _)| {
@@ -97,7 +97,7 @@ fn thousandths(number: &str) -> Option<u128> {
         return None;
     }
     let part = format!("{part:0<3}").parse::<u128>().ok()?;
-    // No more than 20 digits come to anything.
+    // Values that overflow a `u64` cannot be valid sizes.
     whole.parse::<u64>().ok().map(|whole| u128::from(whole) * 1000 + part)
 }
 

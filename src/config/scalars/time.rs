@@ -8,8 +8,7 @@ use crate::base::time::{of_rfc3339, rfc3339};
 use crate::base::{DurationError, parse_duration};
 use crate::config::error::{Problem, quote};
 
-/// Longest duration, seconds: longer than any that makes sense, and far from overflowing a
-/// deadline.
+/// Maximum duration in seconds. It exceeds any practical value and cannot overflow a deadline.
 const MAX_SECONDS: u64 = 366 * 24 * 3600;
 
 impl ConfigScalar for Duration {
@@ -62,7 +61,7 @@ fn hint(error: &DurationError, range: RangeInclusive<Duration>) -> String {
     }
 }
 
-/// A point in time, milliseconds since 1970.
+/// Milliseconds since the Unix epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::config) struct Timestamp(pub(in crate::config) u64);
 

@@ -53,7 +53,7 @@ const STICKY_BY: &[Word] = &[
     Name("none"),
 ];
 
-/// `http:` of a route: what matters once it is chosen.
+/// The `http:` keys of a route, limited to those that apply after routing.
 static ROUTE_HTTP: &[Key] = &[
     PATH_FORM,
     BACKEND_REUSE,

@@ -1,4 +1,4 @@
-//! Limits of clients, and which networks may connect.
+//! Client limits and network access control.
 
 use ipnet::IpNet;
 

@@ -1,4 +1,4 @@
-//! Checks of texts, beyond what parsing them as a scalar requires.
+//! String checks beyond those of the scalar parsers.
 
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
@@ -63,7 +63,7 @@ pub(super) fn bytes(text: &str) -> Result<(), Problem> {
 
 pub(super) fn name(text: &str) -> Result<(), Problem> {
     let fine = |c: char| !c.is_whitespace() && !c.is_control();
-    // Spaces inside are for people; nothing else that would break tables, labels or log lines.
+    // Allow spaces, but no characters that would break tables, labels or log lines.
     if text.is_empty() || text.len() > 128 || !text.chars().all(|c| fine(c) || c == ' ') {
         let message = format!("{} is not a valid name", quote(text));
         return Err(Problem::new(message, "write 1 to 128 printable characters"));
@@ -91,7 +91,7 @@ pub(super) fn non_empty(text: &str) -> Result<(), Problem> {
     Ok(())
 }
 
-/// A text with escapes, as checks send and expect it.
+/// A health check payload, which may contain escape sequences.
 pub(super) fn escaped(text: &str) -> Result<(), Problem> {
     non_empty(text)?;
     unescape(text).map(drop)
@@ -106,7 +106,7 @@ pub(super) fn account_name(text: &str) -> Result<(), Problem> {
     Ok(())
 }
 
-/// A service of gRPC with its package.
+/// A gRPC service name, including its package.
 pub(super) fn grpc_service(text: &str) -> Result<(), Problem> {
     if text.is_empty() || text.len() > 255 || !text.bytes().all(|byte| byte.is_ascii_graphic()) {
         let message = format!("{} is not a gRPC service name", quote(text));
@@ -137,7 +137,7 @@ pub(super) fn request_path(text: &str) -> Result<(), Problem> {
     Ok(())
 }
 
-/// Where a page comes from, as browsers say it.
+/// A web origin, as sent in the `Origin` header.
 pub(super) fn origin(text: &str) -> Result<(), Problem> {
     let hint = "write an origin, for example `https://lb.example.com`";
     let url = Url::read(text).map_err(|problem| Problem::new(problem.message, hint))?;
@@ -149,7 +149,7 @@ pub(super) fn origin(text: &str) -> Result<(), Problem> {
     Ok(())
 }
 
-/// A path, or the beginning of one, that requests are matched with.
+/// A path or path prefix to match requests against.
 pub(super) fn route_path(text: &str) -> Result<(), Problem> {
     if let Some(at) = text.find(['?', '#']) {
         // The hint repeats the path, so the path must be valid.
@@ -157,11 +157,12 @@ pub(super) fn route_path(text: &str) -> Result<(), Problem> {
         let message = format!("{} contains a query or fragment", quote(text));
         return Err(Problem::new(message, format!("write `{}`", &text[..at])));
     }
-    // `/café` is compared as browsers send it.
+    // `/café` is matched in its percent-encoded form, as browsers send it.
     if text.starts_with('/') && !text.is_ascii() { Ok(()) } else { request_path(text) }
 }
 
-/// The name of a route: commands and metrics write `rule/route`, and number its groups by `#`.
+/// A route name. `/` and `#` are reserved: commands and metrics use `rule/route`, and `#` numbers a
+/// route's groups.
 pub(super) fn route_name(text: &str) -> Result<(), Problem> {
     name(text)?;
     if text.contains(['/', '#']) {
@@ -171,14 +172,14 @@ pub(super) fn route_name(text: &str) -> Result<(), Problem> {
     Ok(())
 }
 
-/// The host that requests are for, exact or `*.example.com`, with or without a port.
+/// A request host, exact or `*.example.com`, with an optional port.
 pub(super) fn host_pattern(text: &str) -> Result<(), Problem> {
     let parsed = HostPattern::parse(text).map(drop);
     parsed
         .map_err(|error| Problem::new(error.to_string(), "write `example.com` or `*.example.com`"))
 }
 
-/// The statuses of refusals that a page is for.
+/// A status code or class that can have an error page.
 pub(super) fn error_status(text: &str) -> Result<(), Problem> {
     if ["4xx", "5xx"].contains(&text) || REFUSALS.iter().any(|status| status.to_string() == text) {
         return Ok(());
@@ -207,7 +208,7 @@ pub(super) fn method(text: &str) -> Result<(), Problem> {
     Ok(())
 }
 
-/// A method that is refused unless it is asked for.
+/// A method that is rejected unless explicitly allowed.
 pub(super) fn opt_in_method(text: &str) -> Result<(), Problem> {
     // Case is checked last, so that its hint never suggests a method that is rejected here.
     let upper = text.to_ascii_uppercase();
@@ -224,7 +225,7 @@ pub(super) fn opt_in_method(text: &str) -> Result<(), Problem> {
     method(text)
 }
 
-/// A header by which backends are told of clients.
+/// A header that passes client information to backends.
 pub(super) fn forwarded_header(text: &str) -> Result<(), Problem> {
     let mut all = Disclosure::NONE;
     if all.add(text) {
@@ -236,7 +237,7 @@ pub(super) fn forwarded_header(text: &str) -> Result<(), Problem> {
     Err(Problem::new(message, hint))
 }
 
-/// The name of a cookie, which gets a number behind it.
+/// A cookie name, to which a number is appended.
 pub(super) fn cookie_name(text: &str) -> Result<(), Problem> {
     if !is_token(text) || text.len() > 64 {
         let message = format!("{} is not a valid cookie name", quote(text));
@@ -245,7 +246,7 @@ pub(super) fn cookie_name(text: &str) -> Result<(), Problem> {
     Ok(())
 }
 
-/// The hosts that a cookie is for; some write a dot before it.
+/// A cookie's `Domain` attribute. A leading dot is accepted.
 pub(super) fn cookie_domain(text: &str) -> Result<(), Problem> {
     if !is_dns_name(text.strip_prefix('.').unwrap_or(text)) {
         let message = format!("{} is not a domain", quote(text));
@@ -254,7 +255,7 @@ pub(super) fn cookie_domain(text: &str) -> Result<(), Problem> {
     Ok(())
 }
 
-/// The path that a cookie is for.
+/// A cookie's `Path` attribute.
 pub(super) fn cookie_path(text: &str) -> Result<(), Problem> {
     request_path(text)?;
     if text.contains([';', ',']) {
@@ -275,7 +276,7 @@ pub(super) fn header_name(text: &str) -> Result<(), Problem> {
 
 /// The value of a header field, or a text that becomes part of one.
 pub(super) fn header_value(text: &str) -> Result<(), Problem> {
-    // The text itself may be a secret, and faults go to the log.
+    // Do not quote the value: it may be a secret, and errors are logged.
     if let Some((at, c)) = text.chars().enumerate().find(|(_, c)| c.is_control() && *c != '\t') {
         let message = format!(
             "character {} (`{}`) is not allowed in a header value",
@@ -287,7 +288,7 @@ pub(super) fn header_value(text: &str) -> Result<(), Problem> {
     Ok(())
 }
 
-/// What a password is for, as browsers show it.
+/// The realm that browsers show in a password prompt.
 pub(super) fn realm(text: &str) -> Result<(), Problem> {
     if text.is_empty() || !text.bytes().all(|byte| (b' '..=b'~').contains(&byte)) {
         let message = format!("{} is not a valid realm", quote(text));
@@ -302,7 +303,8 @@ pub(super) fn non_empty_header_value(text: &str) -> Result<(), Problem> {
     header_value(text)
 }
 
-/// The longest head: any request fits in the least, and a worker's buffer holds the most.
+/// The header size limit. The minimum fits ordinary requests, and the maximum fits a worker's
+/// buffer.
 pub(super) fn header_size(text: &str) -> Result<(), Problem> {
     let message = format!("{} is out of range for the header size limit", quote(text));
     let out_of_range = Problem::new(message, "write a size from `1KiB` to `44KiB`");
@@ -322,7 +324,7 @@ pub(super) fn reachable(text: &str) -> Result<(), Problem> {
     Ok(())
 }
 
-/// A server name that clients may ask for, exact or `*.example.com`.
+/// An SNI name, exact or `*.example.com`.
 pub(super) fn sni_pattern(text: &str) -> Result<(), Problem> {
     let wrong = |why: &str, hint: &str| {
         Err(Problem::new(format!("{} is not a server name: {why}", quote(text)), hint))
@@ -342,7 +344,7 @@ pub(super) fn sni_pattern(text: &str) -> Result<(), Problem> {
     Ok(())
 }
 
-/// The name of a server that is reached by TLS: a DNS name or an address.
+/// A TLS server name: a DNS name or an IP address.
 pub(super) fn tls_name(text: &str) -> Result<(), Problem> {
     if text.parse::<IpAddr>().is_ok() || is_dns_name(text) {
         return Ok(());
@@ -409,7 +411,7 @@ pub(super) fn denied_network(text: &str) -> Result<(), Problem> {
     Ok(())
 }
 
-/// The identity that a rule of authorization applies to.
+/// The identity that an authorization rule applies to.
 pub(super) fn identity(text: &str) -> Result<(), Problem> {
     non_empty(text)?;
     check_name(text).map_err(|error| Problem::new(error.to_string(), error.remedy()))
@@ -423,7 +425,8 @@ pub(super) fn short_permission(text: &str) -> Result<(), Problem> {
 
 pub(super) fn log_level(text: &str) -> Result<(), Problem> {
     let parsed = tracing_subscriber::EnvFilter::builder().parse(text);
-    // A lone unknown word is taken for a target there, here it is a mistyped level.
+    // The filter parser treats a single unknown word as a target, but it is likely a mistyped
+    // level.
     let lone = !text.contains(['=', ',', '[']);
     let levels = ["off", "error", "warn", "info", "debug", "trace"];
     let level = levels.iter().any(|level| text.eq_ignore_ascii_case(level));

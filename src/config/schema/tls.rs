@@ -84,5 +84,5 @@ static AUTHORIZATION_RULE: &[Key] = &[
     guard_unless("route", Text(sni_pattern), DENIES, "this allows every route"),
 ];
 
-/// A rule that denies more than was meant leaves nothing open.
+/// An empty value in a deny rule denies more than intended, which is safe.
 const DENIES: (&str, Option<&str>) = ("action", Some("deny"));

@@ -1,11 +1,12 @@
-//! Rates as other balancers and other minds write them, and what they come to here.
+//! Recognizes rates in other load balancers' syntax or informal notation, and suggests the tidegate
+//! equivalent.
 
 use crate::config::error::Problem;
 use crate::config::scalars::is_word;
 use crate::config::schema::Key;
 use crate::config::yaml::{SpannedNode, Value};
 
-/// Keys that say how many.
+/// Keys that specify a count.
 const COUNTS: &[&str] = &[
     "limit",
     "requests",
@@ -22,10 +23,10 @@ const COUNTS: &[&str] = &[
     "tokens",
     "value",
 ];
-/// Keys that say in which time.
+/// Keys that specify a time window.
 const SPANS: &[&str] =
     &["window", "per", "period", "interval", "unit", "every", "duration", "time", "time_unit"];
-/// What is counted, before the time.
+/// Nouns that may appear between the count and the window.
 const NOUNS: &[&str] =
     &["requests", "request", "reqs", "req", "connections", "connection", "conns", "conn", "r"];
 
@@ -34,13 +35,13 @@ fn is_rate_limit(keys: &[Key]) -> bool {
     keys.iter().any(|key| key.name == "requests_per_second")
 }
 
-/// The key that `name` is another word for.
+/// The key that `name` is an alias for.
 pub(super) fn alias(name: &str, keys: &'static [Key]) -> Option<&'static Key> {
     let asked = is_word(name, "algorithm") && is_rate_limit(keys);
     keys.iter().find(|key| asked && key.name == "type")
 }
 
-/// The `error` of a section that is one text; where that says a rate, with what to write for it.
+/// Adds a hint to `error` if a section was written as a string that describes a rate.
 pub(super) fn text_alone(error: Problem, keys: &[Key], node: &SpannedNode) -> Problem {
     let Value::Scalar { text, .. } = &node.value else { return error };
     match rate(text).filter(|_| is_rate_limit(keys)) {
@@ -52,7 +53,7 @@ pub(super) fn text_alone(error: Problem, keys: &[Key], node: &SpannedNode) -> Pr
     }
 }
 
-/// What to write for a text that is no number, where the rate of a second is asked for.
+/// The hint for a per-second rate that is not a plain number.
 pub(super) fn of_a_second(text: &str) -> Option<String> {
     match rate(text)? {
         (count, Some(window)) if window == "1s" => Some(format!("write `{count}`")),
@@ -61,9 +62,9 @@ pub(super) fn of_a_second(text: &str) -> Option<String> {
     }
 }
 
-/// A rate that is written by keys or values of others.
+/// A rate written with foreign keys or values.
 pub(super) struct Foreign {
-    /// The keys that are not known here, or have such a value.
+    /// The keys that are unknown or have a foreign value.
     not_ours: Vec<String>,
     pub(super) hint: String,
 }
@@ -74,7 +75,7 @@ impl Foreign {
     }
 }
 
-/// The rate that `pairs` say; `None`: none, or it can be read as it is.
+/// The foreign rate in `pairs`. Returns `None` if there is no rate or it is already valid.
 pub(super) fn foreign(keys: &[Key], pairs: &[(SpannedNode, SpannedNode)]) -> Option<Foreign> {
     if !is_rate_limit(keys) {
         return None;
@@ -118,19 +119,19 @@ pub(super) fn foreign(keys: &[Key], pairs: &[(SpannedNode, SpannedNode)]) -> Opt
     Some(Foreign { not_ours, hint })
 }
 
-/// `rps`, `requests_per_minute`.
+/// The window implied by a key such as `rps` or `requests_per_minute`.
 fn span_of_key(name: &str) -> Option<String> {
     let name = name.to_ascii_lowercase().replace('-', "_");
     match &*name {
         "rps" | "qps" | "cps" => Some("1s".to_owned()),
         "rpm" | "qpm" => Some("1m".to_owned()),
-        // These are ours.
+        // These are tidegate's own keys.
         "requests_per_second" | "connections_per_second" => None,
         other => span(other.rsplit_once("per_")?.1),
     }
 }
 
-/// `100`, `100/s`, `100r/s`, `100 requests per minute`: how many, and in which time.
+/// Parses the count and window from `100`, `100/s`, `100r/s` or `100 requests per minute`.
 fn rate(text: &str) -> Option<(u32, Option<String>)> {
     let text = text.trim().to_ascii_lowercase();
     let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
@@ -154,7 +155,7 @@ fn rate(text: &str) -> Option<(u32, Option<String>)> {
     Some((number, Some(window)))
 }
 
-/// `s`, `minute`, `10s`: as a duration is written here.
+/// Converts `s`, `minute` or `10s` to duration syntax.
 fn span(text: &str) -> Option<String> {
     let text = text.trim().to_ascii_lowercase();
     let digits = text.find(|c: char| !c.is_ascii_digit())?;

@@ -1,10 +1,10 @@
-//! Unknown keys: what was probably meant, and where it belongs.
+//! Suggests the intended name or location of an unknown key.
 
 use crate::config::error::{Problem, quote};
 use crate::config::scalars::is_word;
 use crate::config::schema::{Key, Kind, Presence};
 
-/// What HAProxy, nginx, Traefik and Consul call a key, and ours.
+/// Keys of HAProxy, nginx, Traefik and Consul, with their tidegate equivalents.
 const FOREIGN_KEYS: &[(&str, &str)] = &[
     ("mode", "protocol"),
     ("bind", "listen"),
@@ -24,13 +24,14 @@ const FOREIGN_KEYS: &[(&str, &str)] = &[
     ("retry_join", "peers"),
 ];
 
-/// `field` is the section that it stands in, and `around` the keys of that and of those around it,
-/// outermost first.
+/// The error for the unknown key `name` in the section `field`. `around` lists the keys of the
+/// enclosing sections and of this one, outermost first.
 pub(super) fn unknown(name: &str, field: &str, around: &[&'static [Key]]) -> Problem {
     let message = format!("unknown key {}", quote(name));
     let (keys, outer) = around.split_last().map_or((&[][..], &[][..]), |(own, all)| (*own, all));
     let known_in = |keys: &[Key]| supported(keys).any(|key| key == name);
-    // Before one of the same name elsewhere: `backend` is also a key of `bandwidth_limit`.
+    // Prefer a singular or plural match here to an exact match in another section: `backend` is
+    // also a key of `bandwidth_limit`.
     let in_number = |key: &&Key| {
         key.name.strip_suffix('s') == Some(name) || name.strip_suffix('s') == Some(key.name)
     };
@@ -65,7 +66,7 @@ pub(super) fn unknown(name: &str, field: &str, around: &[&'static [Key]]) -> Pro
     Problem::new(message, format!("valid keys: {}", names(keys)))
 }
 
-/// The keys of a section that do something, in a line.
+/// The supported keys of a section, separated by commas.
 pub(super) fn names(keys: &[Key]) -> String {
     supported(keys).collect::<Vec<_>>().join(", ")
 }
@@ -79,7 +80,7 @@ fn is_supported(key: &Key) -> bool {
     !matches!(key.presence, Presence::Later | Presence::NoOp(_))
 }
 
-/// The keys of the section that a key opens, if it does.
+/// The nested keys, if the key's value is a section.
 fn sections(presence: &Presence) -> impl Iterator<Item = &'static [Key]> {
     let mut kind = match presence {
         Presence::Optional(kind)
@@ -108,7 +109,7 @@ pub fn nearest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<&
     let similarity = |known: &str| {
         // `round_robin` is more similar to `weighted_round_robin` than the metric says.
         let part = name.len() >= 4 && known.contains(&name);
-        // And `wbe` to `web`.
+        // Also accept a single typo, such as `wbe` for `web`.
         let one_slip = || name.len() >= 3 && strsim::osa_distance(&name, known) == 1;
         match part || one_slip() {
             true => 1.0,

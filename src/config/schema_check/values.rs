@@ -1,4 +1,4 @@
-//! One value against its kind, and what to write where it does not fit.
+//! Checks a single value against its kind, and provides a hint if it is invalid.
 
 use super::rate::of_a_second;
 use super::unknown::nearest;
@@ -67,7 +67,7 @@ fn rate(text: &str) -> Result<f64, Problem> {
     const MAX: f64 = 1e9;
     let number = text.bytes().all(|b| b.is_ascii_digit() || b == b'.');
     match text.parse::<f64>() {
-        // A rate of less than one a day is a mistake, and would come to absurd waits.
+        // A rate below about one per day is a mistake and would cause extremely long waits.
         Ok(rate) if number && (1e-5..=MAX).contains(&rate) => Ok(rate),
         Ok(0.0) if number => Err(Problem::new(
             "a rate of 0 would reject every client",
@@ -82,7 +82,7 @@ fn rate(text: &str) -> Result<f64, Problem> {
     }
 }
 
-/// The word as the types of the file know it.
+/// Resolves `text` to the canonical keyword used by the file types.
 fn word(text: &str, words: &[Word]) -> Result<String, Problem> {
     let mut now = Vec::with_capacity(words.len());
     for word in words {

@@ -1,4 +1,4 @@
-//! Certificates for the tests of this module: nothing verifies them, they are only read.
+//! Certificates for this module's tests. They are parsed but never verified.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -21,12 +21,12 @@ const NAME: &str = "test";
 /// The properties of a certificate to write.
 pub(super) struct CertificateSpec<'a> {
     pub(super) names: &'a [&'a str],
-    /// Valid from and until these days, counted from today.
+    /// The start and end of the validity period, in days from today.
     pub(super) from_day: i64,
     pub(super) until_day: i64,
     pub(super) algorithm: &'static SignatureAlgorithm,
     pub(super) serial: &'a [u8],
-    /// Extended key usages; none: any use.
+    /// Extended key usages; empty allows any use.
     pub(super) purposes: &'a [ExtendedKeyUsagePurpose],
 }
 
@@ -44,7 +44,7 @@ impl Default for CertificateSpec<'_> {
     }
 }
 
-/// Another kind of key.
+/// A key algorithm other than the default.
 pub(super) static OTHER_KIND: &SignatureAlgorithm = &PKCS_ED25519;
 
 impl CertificateSpec<'_> {
@@ -75,13 +75,13 @@ pub(super) fn write(stem: &Path, names: &[&str]) {
     CertificateSpec { names, ..CertificateSpec::default() }.write(stem);
 }
 
-/// Writes an empty revocation list, of the issuer that all certificates here name.
+/// Writes an empty CRL for the issuer of all test certificates.
 pub(super) fn write_crl(file: &Path) {
     write_list(file, NAME, 2120);
 }
 
-/// Writes an empty revocation list of an issuer, good until that year. It is signed by `ca.key`
-/// beside it, where that is there.
+/// Writes an empty CRL for `issuer`, valid until the year `until`. It is signed with `ca.key` from
+/// the same directory, if that file exists.
 pub(super) fn write_list(file: &Path, issuer: &str, until: i32) {
     let own = fs::read_to_string(file.with_file_name("ca.key"));
     let key = own.map_or_else(|_| KeyPair::generate(), |key| KeyPair::from_pem(&key)).unwrap();
@@ -106,12 +106,12 @@ pub(super) fn write_ocsp(file: &Path) {
     write_response(file, ocsp::GOOD, None);
 }
 
-/// Writes an OCSP response with this status, good until `next_update`.
+/// Writes an OCSP response with this status, valid until `next_update`.
 pub(super) fn write_response(file: &Path, status: &[u8], next_update: Option<&str>) {
     fs::write(file, ocsp::response(&SERIAL, status, next_update)).unwrap();
 }
 
-/// Writes every file of TLS that `text` names, under `dir`.
+/// Writes every TLS file that `text` references, under `dir`.
 pub(super) fn write_all_of(text: &str, dir: &Path) {
     let words = text.split(|c: char| c.is_whitespace() || "{}[],\"".contains(c));
     for file in words.map(|word| dir.join(word.trim_start_matches("./"))) {

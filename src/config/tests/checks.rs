@@ -1,4 +1,4 @@
-//! How backends are checked.
+//! Health check settings.
 
 use super::*;
 use crate::health::Password;
@@ -10,7 +10,7 @@ fn check(text: &str) -> Option<CheckKind> {
     loaded.plan.rules[0].pool.check.kind.clone()
 }
 
-/// The only fault or warning, without its place.
+/// The only error or warning, without its position.
 #[track_caller]
 fn said(loaded: Result<Loaded, Faults>) -> (String, String, String) {
     let all = match loaded {
@@ -116,7 +116,7 @@ fn a_route_has_its_own_word_on_sessions_of_backends_that_go_down() {
     assert_eq!(on_down("health_check: { on_down: reset }"), OnDown::Reset);
 }
 
-/// Everybody who sees a digest could try passwords against it.
+/// Anyone who sees the digest could use it to test password guesses.
 #[test]
 fn a_digest_says_nothing_about_a_password() {
     let digest = |check: &str| good(&rule(&format!("health_check: {{ {check} }}"))).plan.digest;

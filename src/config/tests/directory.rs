@@ -27,7 +27,7 @@ const DB: (&str, &str) =
 
 #[test]
 fn the_rules_of_all_files_are_joined_in_the_order_of_their_names() {
-    // What editors and ConfigMaps leave there, and a file of comments, do no harm.
+    // Files left by editors and ConfigMap mounts are ignored, as are comment-only files.
     let dir = Dir::of(&[
         DB,
         WEB,

@@ -1,4 +1,4 @@
-//! Every fault at once, each at its line, with its remedy; and what is refused by name.
+//! Error reporting: all errors in one pass, with positions and hints, and reserved keys.
 
 use super::*;
 
@@ -67,7 +67,7 @@ cluster: { bind_addr: "9.9.9.9:9090", peers: ["n2"], advertise_addr: "0.0.0.0:90
 31 cluster.advertise_addr: `0.0.0.0:9090` is not an address that peers can reach";
     let mut reported = reported(text);
     let mut expected: Vec<_> = expected.lines().map(str::to_owned).collect();
-    // Within a line the order is by column; which fault of one column comes first is all the same.
+    // The order of errors at the same position is unspecified.
     reported.sort();
     expected.sort();
     assert_eq!(reported, expected);
@@ -154,7 +154,7 @@ fn two_rules_on_one_address_are_a_fault_that_names_both() {
     good(&two("\"127.0.0.1:0\"", "\"127.0.0.2:0\""));
     let both = good(&two("[\"[::]:80\", \"0.0.0.0:80\"]", "\"10.0.0.1:81\"")).plan;
     assert!(both.rules[0].listen[0].is_ipv4(), "beside [::], IPv4 must be bound first");
-    // A listener is known by what was written.
+    // A listener is identified by its configured address.
     assert!(reported(&two("\"127.0.0.1:0\"", "\"127.0.0.1:0\""))[0].contains("already"));
     assert!(
         reported(&two("[\"10.0.0.1:80\", \"10.0.0.1:80\"]", "\"10.0.0.1:81\""))[0]
@@ -182,7 +182,7 @@ fn a_conflict_with_the_push_pull_listener_names_both() {
             "rules: [{{ name: web, listen: \"127.0.0.1:9911\", backends: [\"a:1\"] }}]\ncluster: {{ {more} }}\n"
         )
     };
-    // UDP alone would not be in a rule's way.
+    // Gossip also listens on TCP; UDP alone would not conflict with a rule.
     let found = reported(&cluster("bind_addr: \"0.0.0.0:9911\""));
     assert_eq!(found.len(), 1, "{found:?}");
     let both = "9911 of rule `web` conflicts with `cluster.sync_addr` (0.0.0.0:9911)";

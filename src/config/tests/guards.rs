@@ -1,11 +1,10 @@
-//! Keys without a value: a fault where that would leave something open; everywhere else they count
-//! as left out.
+//! An empty value is an error if it would weaken protection, and is otherwise treated as absent.
 
 use super::*;
 use crate::config::schema::{Key, Kind, Presence};
 
-/// Keys that protect nothing, by section. A new key is listed here, or the schema says what happens
-/// without it.
+/// Keys that protect nothing, by section. A new key must be listed here or be a guard in the
+/// schema.
 const UNGUARDED: &str = "
 workers shutdown_timeout drain_delay log log.level log.format access_log access_log.output access_log.format
 admin admin.listen admin.health_endpoint admin.trusted_origins admin.tls.cert admin.tls.key trusted_proxies tcp tcp.nodelay tcp.keepalive tcp.keepalive.idle tcp.keepalive.interval
@@ -83,7 +82,7 @@ impl Place {
         }
     }
 
-    /// The faults of the key when the file holds nothing else.
+    /// The errors for this key in an otherwise empty file.
     pub(super) fn reported(&self, value: &str) -> Vec<Fault> {
         let text = self.file(value);
         let (_, _, mut errors) =
@@ -95,7 +94,7 @@ impl Place {
     /// The name in `UNGUARDED`.
     pub(super) fn name(&self) -> String {
         let name = self.field.replace("rules", "rule").replace("[0]", "");
-        // What a route has like its rule stands here once.
+        // Keys shared by rules and routes are listed only once.
         name.replace("rule.routes.groups.backends.", "rule.backends.")
             .replace("rule.routes.", "rule.")
     }
@@ -197,7 +196,7 @@ fn a_section_that_protects_nothing_is_a_fault() {
         // An item that cannot be parsed neither removes the others nor is ignored.
         ("access.allow[1]", "access: { allow: [10.0.0.0/8, 10.11.12.300] }"),
         ("access.deny[0]", "access: { deny: [\"\", 203.0.113.0/24] }"),
-        // One mistake is one fault.
+        // One mistake produces one error.
         ("access.alow", "access: { alow: [10.0.0.0/8] }"),
         ("access.allow[0]", "access: { allow: [~, 10.0.0.0/8] }"),
     ] {

@@ -1,4 +1,4 @@
-//! HTTP rules: their plan, and every fault with its message.
+//! HTTP rules: plans and error messages.
 
 mod auth;
 mod compression;
@@ -24,7 +24,7 @@ fn read_http(text: &str, dir: &Path) -> Result<Loaded, Faults> {
     parse(text, "lb.yaml", dir)
 }
 
-/// An HTTP rule with `more` as its further lines, from the fifth on.
+/// An HTTP rule with the lines in `more` appended, starting at line 5.
 fn http_rule(more: &str) -> String {
     let more: String = more.lines().map(|line| format!("    {line}\n")).collect();
     format!("rules:\n  - name: web\n    listen: \"127.0.0.1:8080\"\n    protocol: http\n{more}")
@@ -51,7 +51,7 @@ fn route(text: &str) -> RoutePlan {
 pub(super) const USERS: &str =
     "alice:$2y$05$ZFIUaeNmdKoVqKJ8OAckKOf78W0m47df7TmhCG.UyH5.h2SmNSiZq\n";
 
-/// The example of the design, word for word.
+/// The example from the design document, verbatim.
 const DESIGN: &str = r#"
 rules:
   - name: web
@@ -83,7 +83,7 @@ rules:
     tls: { cert: a.crt, key: a.key }             # alpn in http rules · [http/1.1], with HTTP/2 [h2, http/1.1]
 "#;
 
-/// A rule with every key that is served, and each of its alternatives in a route of its own.
+/// A rule with every supported key, and a separate route for each alternative.
 pub(super) const EVERY_KEY: &str = r#"
 rules:
   - name: web

@@ -10,14 +10,14 @@ use super::*;
 
 const PAGE: &str = include_str!("../../../docs/reference.md");
 
-/// The longest example of the page: the reference, which shows every key of this version.
+/// The longest example in the reference, which shows every supported key.
 pub(super) fn reference() -> String {
     let blocks = PAGE.split("```yaml\n").skip(1).filter_map(|rest| rest.split("\n```").next());
     blocks.max_by_key(|block| block.len()).unwrap().to_owned() + "\n"
 }
 
 fn finishes(text: &str) {
-    // With or without faults: it must end, and its faults must print.
+    // Loading must terminate, and any errors must be printable.
     if let Err(errors) = read_text(text) {
         assert!(!errors.is_empty() && !errors.to_string().is_empty());
     }
@@ -50,7 +50,7 @@ fn huge_and_deep_files_are_refused_in_a_moment() {
     ] {
         bad(&text);
     }
-    // Slow machines and debug builds included; without the bounds it is minutes.
+    // This allows for slow hosts and debug builds. Without the bounds, loading takes minutes.
     assert!(began.elapsed() < Duration::from_secs(60), "{:?}", began.elapsed());
 }
 
@@ -88,7 +88,7 @@ proptest! {
         key in prop::sample::select(keys(schema::FILE, &mut Vec::new())),
         value in "\\PC{0,20}|-?[0-9]{1,25}(\\.[0-9]{1,5})?(ms|s|m|h|KiB|GiB|%)?|\\[[a-z0-9,]{0,9}\\]|\\{[a-z]{0,5}: [0-9]{1,3}\\}",
     ) {
-        // The key's line of the reference, with another value.
+        // Replace the value on this key's line of the reference.
         let text: String = reference()
             .lines()
             .map(|line| match line.split_once(&format!("{key}: ")) {

@@ -1,5 +1,5 @@
-//! Values are read by their meaning: what people write in another spelling comes to the same plan,
-//! and what could mean two things is refused with both.
+//! Equivalent spellings produce the same plan. An ambiguous value is rejected with both
+//! interpretations.
 
 use super::*;
 
@@ -117,7 +117,7 @@ fn variables_are_those_of_the_environment() {
         "{unset}"
     );
     assert_eq!(unset.lines().count(), 1, "{unset}");
-    // Nothing behind a key that protects is a fault, wherever the nothing comes from.
+    // An empty protective key is an error, even if the empty value comes from a variable.
     let open = read(&format!("{}cluster: {{ keys_file: \"${{KEYS}}\" }}\n", rule(""))).unwrap_err();
     assert!(open.to_string().contains("gossip is plaintext"), "{open}");
 }
@@ -168,7 +168,7 @@ fn a_rate_in_other_words_is_answered_by_ours() {
         let errors = bad(&rule(&format!("rate_limit: {written}")));
         let hints: Vec<&str> = errors.iter().map(|error| &*error.hint).collect();
         assert_eq!(hints, [hint], "{written}");
-        // What it says is taken.
+        // The suggested fix is accepted.
         let ours = hint.trim_start_matches("write ").replace('`', "").replace(" and ", ", ");
         let ours = format!("{{ {} }}", ours.trim_matches(['{', '}', ' ']));
         good(&rule(&format!("rate_limit: {ours}")));

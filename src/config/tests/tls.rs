@@ -1,4 +1,4 @@
-//! TLS, authorization and PROXY headers: what the keys come to, and each fault at its key.
+//! TLS, authorization and PROXY protocol settings: plans and error positions.
 
 use std::fs;
 use std::sync::Arc;
@@ -49,7 +49,7 @@ impl Dir {
         }
     }
 
-    /// Each fault as `field: what; remedy`.
+    /// Each error as `field: message; hint`.
     #[track_caller]
     fn reported(&self, more: &str) -> Vec<String> {
         match self.parse(&rule(more)) {
@@ -583,7 +583,7 @@ fn a_rule_that_could_never_match_is_a_fault() {
     ] {
         assert_eq!(dir.warned(&rules(&written)), [""; 0], "{written}");
     }
-    // `tidegate backend add` may bring it.
+    // `tidegate backend add` may add the backend later.
     assert_eq!(dir.warned(&rules("a-deny-10.0.0.9:9")).len(), 1);
     let closed = format!("{tls}authorization: {{ default: deny, rules: }}");
     assert_eq!(dir.rule(&closed).authorization.unwrap().default, Permission::Deny);
@@ -759,7 +759,7 @@ fn likely_mistakes_are_warnings_and_each_is_given_once() {
     ] {
         assert_eq!(dir.warned(&none), Vec::<String>::new(), "{none}");
     }
-    // An address may be what a name of the rule resolves to.
+    // The DNS name of one of the rule's backends may resolve to this address.
     let named = format!(
         "rules: [{{ listen: \"127.0.0.1:80\", backends: [\"app:1\"], tls: {{ {TLS}, client_ca: ca.crt }}, \
          authorization: {{ rules: [\"a-deny-10.0.0.1:1\"] }} }}]"

@@ -1,4 +1,4 @@
-//! Validation of `authorization:`: both forms of its rules, and what they mean together.
+//! Validation of `authorization:` rules, in both short and long form.
 
 use super::Diagnostics;
 use super::context::RuleContext;
@@ -43,7 +43,7 @@ pub(super) fn plan(
             );
             let hint = "write `*` to match any characters";
             match action {
-                // The clients that it means would be served.
+                // An ineffective deny rule would admit the clients that it should block.
                 file::Permission::Deny => diagnostics.error(at, message, hint),
                 file::Permission::Allow => diagnostics.warn(at, message, hint),
             }
@@ -71,7 +71,7 @@ pub(super) fn plan(
     AuthorizationPlan { default: permission(authorization.default), rules }
 }
 
-/// A rule for `route`, and for `backend` there, needs a route that exists and leads there.
+/// Checks that `route` exists and, if `backend` is given, leads to that backend.
 fn check_route(
     route: &str,
     backend: Option<&Endpoint>,
@@ -92,14 +92,14 @@ fn check_route(
     }
 }
 
-/// A fault where clients have no identity, which `key` needs.
+/// Reports an error if clients have no identity, which `key` requires.
 pub(super) fn require_identity(
     context: RuleContext<'_>,
     key: &str,
     diagnostics: &mut Diagnostics<'_>,
 ) {
     let rule = context.rule;
-    // A refused value already has its fault.
+    // A rejected value already has its own error.
     let written = diagnostics.positions.has(&format!("{}.tls.client_ca", context.rule_at));
     if rule.tls.as_ref().is_some_and(|tls| tls.client_ca.is_some() || written) {
         return;
@@ -118,8 +118,8 @@ pub(super) fn require_identity(
     diagnostics.error(&context.field(key), message, hint);
 }
 
-/// A warning where `default` allows what the rules seem to deny: rules that deny do not match a
-/// client without a certificate, and rules that only allow deny nothing.
+/// Warns if `default` allows clients that the rules appear to deny. Deny rules do not match a
+/// client without a certificate, and allow rules alone deny nothing.
 pub(super) fn check_default(
     authorization: &file::Authorization,
     context: RuleContext<'_>,
@@ -141,8 +141,7 @@ pub(super) fn check_default(
     }
 }
 
-/// Whether `named` is one of `backends`; an address may also be one that a backend's name resolves
-/// to.
+/// Whether `named` may be one of `backends`. An IP address may match any backend with a DNS name.
 fn may_be_of<'a>(named: &Endpoint, mut backends: impl Iterator<Item = &'a Endpoint>) -> bool {
     backends.any(|own| {
         let resolved = matches!((&named.host, &own.host), (Host::Ip(_), Host::Name(_)));
@@ -157,7 +156,7 @@ fn permission(permission: file::Permission) -> Permission {
     }
 }
 
-/// The rule for logs: the short form, and the route, which that form does not have.
+/// Formats the rule for logs: the short form plus the route, which that form cannot express.
 fn text(
     identity: &str,
     action: Permission,

@@ -1,4 +1,4 @@
-//! Validation of backends: each once, and how it is reached by TLS.
+//! Validation of backends: uniqueness and TLS settings.
 
 use std::collections::{HashMap, HashSet};
 use std::num::NonZeroU32;
@@ -11,10 +11,10 @@ use crate::config::scalars::BackendAddress;
 use crate::net::tls::{OriginatePlan, TlsRoute};
 use crate::upstream::BackendPlan;
 
-/// TLS towards the backends that have none of their own.
+/// TLS settings for backends that do not have their own.
 #[derive(Clone, Default)]
 pub(super) struct DefaultTls {
-    /// Whether there is some; its plan may have been refused.
+    /// Whether TLS is enabled, even if its settings were rejected and `plan` is `None`.
     enabled: bool,
     pub(super) plan: Option<Arc<OriginatePlan>>,
 }
@@ -45,7 +45,7 @@ pub(super) fn rule_tls(context: RuleContext<'_>, diagnostics: &mut Diagnostics<'
     plan
 }
 
-/// Adds the backends that only routes name.
+/// Adds the backends that appear only in TLS routes.
 pub(super) fn add_routed(
     routes: &[TlsRoute],
     tls: Option<&Arc<OriginatePlan>>,
@@ -60,7 +60,7 @@ pub(super) fn add_routed(
     }
 }
 
-/// Those of the list `backends` at `list`.
+/// Builds the plans for `backends`, whose field is `list`.
 pub(super) fn plans(
     backends: &Items<file::Backend>,
     default: &DefaultTls,
@@ -119,8 +119,7 @@ pub(super) fn plans(
     plans
 }
 
-/// TLS towards one backend: its own or the rule's, with the backend's own `server_name` if it has
-/// one.
+/// The backend's own TLS settings or the rule's, with the backend's `server_name` applied.
 fn tls_of_backend(
     backend: &file::Backend,
     default: &DefaultTls,

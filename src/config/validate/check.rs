@@ -1,4 +1,4 @@
-//! Validation of how backends are checked.
+//! Validation of health checks.
 
 use super::Diagnostics;
 use crate::config::file::{CheckType, HealthCheck, OnDown};
@@ -6,7 +6,7 @@ use crate::config::scalars::unescape;
 use crate::health::{CheckKind, CheckPlan, Password};
 use crate::upstream::{BackendPlan, PoolPlan};
 
-/// What PostgreSQL has from the beginning, the user and its database.
+/// The default user and database of PostgreSQL.
 const POSTGRES: &str = "postgres";
 const MYSQL_PORT: u16 = 3306;
 
@@ -22,7 +22,7 @@ pub(super) fn plan(check: &HealthCheck, at: &str, diagnostics: &mut Diagnostics<
     }
 }
 
-/// A warning where MySQL is checked by connections without a login.
+/// Warns if a MySQL backend is checked with connections that do not log in.
 pub(super) fn warn_of_mysql(pool: &PoolPlan, at: &str, diagnostics: &mut Diagnostics<'_>) {
     let port = |backend: &BackendPlan| pool.check.port.unwrap_or(backend.address.port);
     let plain = pool.check.kind == Some(CheckKind::Tcp);
@@ -33,7 +33,7 @@ pub(super) fn warn_of_mysql(pool: &PoolPlan, at: &str, diagnostics: &mut Diagnos
     }
 }
 
-/// Warnings of keys that the check does not look at.
+/// Warns about keys that this type of check ignores.
 fn warn_of_unused(check: &HealthCheck, at: &str, diagnostics: &mut Diagnostics<'_>) {
     use CheckType::{Grpc, Http, Mysql, Postgresql, Redis, Tcp};
     if check.kind == CheckType::None && check.on_down == OnDown::Reset {
@@ -74,7 +74,7 @@ fn warn_of_unused(check: &HealthCheck, at: &str, diagnostics: &mut Diagnostics<'
 
 fn kind(check: &HealthCheck, at: &str, diagnostics: &mut Diagnostics<'_>) -> Option<CheckKind> {
     let bytes = |text: &Option<String>| {
-        // The schema has refused what is wrong.
+        // The schema has already rejected invalid escapes.
         text.as_deref().map(|text| unescape(text).unwrap_or_default()).unwrap_or_default()
     };
     Some(match check.kind {

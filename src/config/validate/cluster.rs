@@ -75,11 +75,11 @@ pub(super) fn plan(
     }
 }
 
-/// The remedy where gossip is plaintext.
+/// The hint for errors about plaintext gossip.
 const ENCRYPTION_HINT: &str =
     "encrypt gossip (`tidegate keys generate` creates a file for `keys_file`)";
 
-/// Whether keys were written; refused ones already have their fault.
+/// Whether `keys_file` is set. A rejected value already has its own error.
 fn has_keys(cluster: &file::Cluster, diagnostics: &Diagnostics<'_>) -> bool {
     cluster.keys_file.is_some() || diagnostics.positions.has("cluster.keys_file")
 }
@@ -87,7 +87,7 @@ fn has_keys(cluster: &file::Cluster, diagnostics: &Diagnostics<'_>) -> bool {
 fn keys(cluster: &file::Cluster, dir: &Path, diagnostics: &mut Diagnostics<'_>) -> Option<Keys> {
     let written = cluster.keys_file.as_deref()?;
     let path = resolve(dir, written);
-    // A copy is read once: what is watched for new keys is the file itself.
+    // A copy is read only once; the original file is watched for new keys.
     let read = diagnostics.file(written);
     diagnostics.cache.fingerprints.record(&read);
     let ring = match keys_file::read(&read) {

@@ -1,17 +1,17 @@
-//! What the parts of a rule's plan need to know of it.
+//! The rule context shared by the validation functions.
 
 use crate::base::RuleName;
 use crate::config::file;
 
-/// A rule, or a route of one, while its plan is made.
+/// The rule or route whose plan is being built.
 #[derive(Clone, Copy)]
 pub(super) struct RuleContext<'a> {
     pub(super) rule: &'a file::Rule,
     /// The rule's field in the file.
     pub(super) rule_at: &'a str,
-    /// Its limits and its backends' health are known by it; a route's is `rule/route`.
+    /// The name that identifies limits and backend health; `rule/route` for a route.
     pub(super) name: &'a RuleName,
-    /// The field in the file of what is planned.
+    /// The field of the rule or route being validated.
     pub(super) at: &'a str,
     /// Whether there are other nodes to share limits with.
     pub(super) clustered: bool,

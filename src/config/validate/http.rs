@@ -1,4 +1,4 @@
-//! Validation of what only an HTTP rule has: its options, and its routes.
+//! Validation of the options and routes of an HTTP rule.
 
 mod auth;
 mod compression;
@@ -29,7 +29,7 @@ use crate::proxy::{Hidden, HttpRule};
 use crate::traffic::request_limits::MOST_REQUEST_LIMITS;
 use crate::upstream::PoolPlan;
 
-/// `pool` and `tls` are the rule's, and hold for a route that has none of its own.
+/// `pool` and `tls` belong to the rule, and are inherited by routes that do not override them.
 pub(super) fn plan(
     pool: &PoolPlan,
     tls: &DefaultTls,
@@ -82,7 +82,7 @@ pub(super) fn plan(
             matches.push(route.matches.clone());
             written_as.push(i);
         }
-        // A target that is missing was reported.
+        // A missing redirect target has already been reported.
         let whole = !matches!(&route.action, RouteAction::Redirect { to, .. } if to.is_empty());
         if whole && let Err(error) = HttpRule::check(&route) {
             diagnostics.error(&at, error.to_string(), "see docs/routing.md for the syntax");
@@ -134,26 +134,26 @@ pub(super) fn plan(
     HttpPlan { routes, ..of_rule }
 }
 
-/// The name by which limits, health, metrics and commands know a route.
+/// The name that identifies a route in limits, health state, metrics and commands.
 pub(super) fn full_name(rule: &RuleName, route: &str) -> RuleName {
     RuleName::from(format!("{rule}/{route}").as_str())
 }
 
-/// Whether nothing was refused in the match of the route `at`: what is left of it may be alike that
-/// of another.
+/// Whether the route's `match` has no rejected values. An incomplete match could falsely appear to
+/// duplicate another route's.
 fn is_whole(at: &str, diagnostics: &Diagnostics<'_>) -> bool {
     !diagnostics.positions.is_rejected(&format!("{at}.match"))
 }
 
-/// What holds where a route says nothing.
+/// The settings that routes inherit from their rule.
 struct Base<'a> {
     pool: &'a PoolPlan,
     tls: &'a DefaultTls,
-    /// Without its routes.
+    /// The rule's plan, without its routes.
     rule: &'a HttpPlan,
 }
 
-/// What `http` says, and `base` where it says nothing.
+/// Applies the settings in `http` on top of `base`.
 fn options(http: &file::Http, base: &HttpOptions) -> HttpOptions {
     let time = |own: &Option<file::Scalar<_>>, base| own.as_ref().map_or(base, |own| own.0);
     HttpOptions {

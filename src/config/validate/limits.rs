@@ -1,4 +1,4 @@
-//! Validation of limits: rates, caps, bandwidth.
+//! Validation of rate, connection and bandwidth limits.
 
 use std::num::{NonZeroU32, NonZeroU64};
 use std::time::Duration;
@@ -36,8 +36,8 @@ pub(super) fn rates(
             _ => None,
         };
         let per_user = limit.key == file::LimitKey::User;
-        // The first has the rule's own id, as it always had. The others are known by what they
-        // count, so that each keeps its counts when the list changes.
+        // The first limit uses the rule's ID for compatibility. The others are identified by what
+        // they count, so that they keep their counters when the list changes.
         let mut name = context.name.to_string();
         if !plans.is_empty() {
             let alike = |other: &&RequestLimitPlan| {
@@ -60,7 +60,7 @@ pub(super) fn rates(
     plans
 }
 
-/// `None`: it was refused.
+/// Returns `None` if the limit was rejected.
 fn rate(
     limit: &file::RateLimit,
     context: RuleContext<'_>,
@@ -94,7 +94,7 @@ fn rate(
             _ => LimitScope::Node,
         },
         key: match &limit.key {
-            // A request without the header or a user counts by its address.
+            // A request without the header or a user is counted by client address.
             file::LimitKey::Client | file::LimitKey::Header(_) | file::LimitKey::User => {
                 LimitKey::Client
             }
@@ -136,7 +136,7 @@ fn sharing(limit: &file::RateLimit) -> Sharing {
     }
 }
 
-/// The key by which the rate was written, or is best written in a rule of `protocol`.
+/// The rate key used in the file, or else the preferred key for `protocol`.
 fn rate_key(protocol: Protocol, at: &str, diagnostics: &Diagnostics<'_>) -> &'static str {
     let written = |key: &&str| diagnostics.positions.has(&format!("{at}.{key}"));
     let best = match protocol {
@@ -146,8 +146,8 @@ fn rate_key(protocol: Protocol, at: &str, diagnostics: &Diagnostics<'_>) -> &'st
     ["requests_per_second", "connections_per_second"].into_iter().find(written).unwrap_or(best)
 }
 
-/// The two ways to write a limit: so many per second with `burst`, and `limit` per `window`.
-/// A token bucket of `limit` per `window` refills at limit/window and saves up to `limit`.
+/// Reads either form of a limit: a per-second rate with `burst`, or `limit` per `window`. In the
+/// second form, a token bucket refills at limit/window and has a capacity of `limit`.
 fn algorithm(
     limit: &file::RateLimit,
     protocol: Protocol,
@@ -156,7 +156,7 @@ fn algorithm(
 ) -> Option<Algorithm> {
     let of_connections = format!("{at}.connections_per_second");
     if protocol == Protocol::Http && diagnostics.positions.has(&of_connections) {
-        // A refused value has its own fault.
+        // A rejected value already has its own error.
         if !diagnostics.positions.is_rejected(&of_connections) {
             let message = "an HTTP rule limits requests, not connections";
             diagnostics.error(&of_connections, message, "write `requests_per_second:` instead");
@@ -170,7 +170,7 @@ fn algorithm(
     }
     let key = rate_key(protocol, at, diagnostics);
     let fixed = limit.kind == Some(LimitKind::FixedWindow);
-    // The other half was written, and has its fault.
+    // The other key of the pair was rejected and already has its own error.
     if ["limit", "window"]
         .iter()
         .any(|key| diagnostics.positions.is_rejected(&format!("{at}.{key}")))
@@ -238,8 +238,8 @@ fn algorithm(
     }
 }
 
-/// The id under which nodes share the limit `key`, if its scope is the cluster; without a cluster
-/// there is none.
+/// The ID under which nodes share the limit `key`. Returns `None` for a per-node limit or a
+/// standalone node.
 pub(super) fn cluster_limit_id(
     scope: Option<Scope>,
     key: &str,
@@ -273,7 +273,7 @@ pub(super) fn caps(
     }
 }
 
-/// The queue of a route, for requests that find the limit reached.
+/// The queue for requests that exceed a route's concurrency limit.
 pub(super) fn queue(
     caps: &file::ConnectionLimit,
     context: RuleContext<'_>,

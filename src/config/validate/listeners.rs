@@ -1,4 +1,4 @@
-//! Validation of listeners: no two on one address, and no rule that connects to itself.
+//! Validation of listeners: address conflicts and proxy loops.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -7,9 +7,9 @@ use super::Diagnostics;
 use crate::base::{Endpoint, ListenAddr};
 use crate::proxy::RulePlan;
 
-/// `rules` with their index in the file; `ours` are the node's own listeners and the keys that set
-/// them. Port 0 is chosen by the system and conflicts only with the same address: a listener is
-/// identified by the address that was written.
+/// `rules` are paired with their index in the file. `ours` lists the node's own listeners and the
+/// keys that set them. Port 0 conflicts only with an identical address, because the system chooses
+/// the port but a listener is identified by its configured address.
 pub(super) fn check(
     rules: &[(usize, RulePlan)],
     ours: &[(&'static str, SocketAddr)],
@@ -39,13 +39,14 @@ pub(super) fn check(
     }
 }
 
-/// The listeners so far: address, field and rule. There may be ten thousands.
+/// The address, field and rule of each listener so far. Indexed because there may be tens of
+/// thousands.
 #[derive(Default)]
 struct Owners<'r> {
     all: Vec<(SocketAddr, String, &'r RulePlan)>,
     by_address: HashMap<SocketAddr, usize>,
     by_port: HashMap<u16, Vec<usize>>,
-    /// Those for every address.
+    /// Wildcard listeners, by port.
     unspecified: HashMap<u16, Vec<usize>>,
 }
 
@@ -60,7 +61,7 @@ impl<'r> Owners<'r> {
         self.all.push(owner);
     }
 
-    /// All that could be in the way of `listen`, in their order.
+    /// The listeners that could conflict with `listen`, in order.
     fn rivals(
         &self,
         listen: SocketAddr,
@@ -112,13 +113,13 @@ fn check_overlap(
     }
 }
 
-/// Whether a connection to `backend` comes to `listen`.
+/// Whether a connection to `backend` would reach `listen`.
 pub(crate) fn is_loop(listen: SocketAddr, backend: SocketAddr) -> bool {
     let here = backend.ip().is_loopback() && ListenAddr(listen).covers(backend.ip());
     backend == listen || (here && backend.port() == listen.port())
 }
 
-/// A connection to such a backend would come back to the rule, in a loop.
+/// Reports backends that would connect back to the rule's own listener.
 fn check_loop(listen: SocketAddr, rule: &RulePlan, i: usize, diagnostics: &mut Diagnostics<'_>) {
     for (b, backend) in rule.pool.backends.iter().enumerate() {
         let Some(address) = backend.address.literal() else { continue };
@@ -136,7 +137,7 @@ fn check_loop(listen: SocketAddr, rule: &RulePlan, i: usize, diagnostics: &mut D
     }
 }
 
-/// The field in which the first of `routes` that leads to `backend` names it.
+/// The field that names `backend` in the first route that uses it.
 fn route_to(
     backend: &Endpoint,
     rule: &RulePlan,
@@ -148,8 +149,7 @@ fn route_to(
         let b = route.backends.iter().position(|one| one == backend)?;
         Some((r, b, route.backends.len()))
     });
-    // Where some items were refused, the others have moved up, and their index is not that of the
-    // file.
+    // If items were rejected, the indexes in the plan no longer match those in the file.
     let moved = |list: &str, len: usize| diagnostics.positions.has(&format!("{list}[{len}]"));
     match named {
         Some((r, b, len)) if !moved(routes, all.len()) => match format!("{routes}[{r}].backends") {

@@ -1,5 +1,4 @@
-//! Validation of `backend_tls:`: how a backend's certificate is verified, and which one it is
-//! shown.
+//! Validation of `backend_tls:`: server verification and the client certificate.
 
 use std::sync::Arc;
 
@@ -8,7 +7,7 @@ use crate::base::Endpoint;
 use crate::config::file;
 use crate::net::tls::{OriginatePlan, Originator, SetupError, Trust};
 
-/// `None`: it was refused.
+/// Returns `None` if the settings were rejected.
 pub(super) fn plan(
     tls: &file::BackendTls,
     at: &str,
@@ -26,8 +25,7 @@ pub(super) fn plan(
     whole.then(|| Arc::new(plan))
 }
 
-/// Reports now what would fail at every handshake; [`trust`] warns of a machine without
-/// authorities.
+/// Reports settings that would fail every handshake. [`trust`] warns if the host has no CAs.
 pub(super) fn check_setup(
     plan: &OriginatePlan,
     backend: &Endpoint,

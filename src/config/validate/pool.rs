@@ -1,4 +1,4 @@
-//! Validation of how backends are used: balancing, checks, connecting, and their limits.
+//! Validation of pool settings: balancing, health checks, connections and limits.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -15,10 +15,10 @@ use crate::net::{HeaderVersion, TcpOptions};
 use crate::traffic::BandwidthPlan;
 use crate::upstream::{BackendProtocol, OnDown, PoolPlan, QueuePlan};
 
-/// [`PoolPlan::slow_start`] of a rule that sets none and prefers the less loaded.
+/// The default [`PoolPlan::slow_start`] for load-aware balancing algorithms.
 const WARM_UP: Duration = Duration::from_secs(10);
 
-/// The pool of a rule; `routes` are those of its TLS.
+/// Builds the pool of a rule. `routes` are its TLS routes.
 pub(super) fn plan(
     context: RuleContext<'_>,
     routes: &[TlsRoute],
@@ -58,7 +58,7 @@ pub(super) fn plan(
     pool
 }
 
-/// How backends are used, as a rule or a route has it; `None`: as it is already.
+/// The pool settings of a rule or route. `None` keeps the current value.
 pub(super) struct Settings<'a> {
     balance: Option<Balance>,
     health_check: Option<&'a file::HealthCheck>,
@@ -107,7 +107,7 @@ impl<'a> From<&'a file::Route> for Settings<'a> {
 }
 
 impl Settings<'_> {
-    /// Puts them into the place of those that `pool` has.
+    /// Overrides the settings of `pool`.
     pub(super) fn apply(
         self,
         pool: &mut PoolPlan,
@@ -131,7 +131,7 @@ impl Settings<'_> {
         pool.slow_start = self.slow_start.unwrap_or(pool.slow_start);
         let written = |at: &str| diagnostics.positions.has(&format!("{at}.slow_start"));
         if !written(context.at) && !written(context.rule_at) {
-            // Who has no connections yet would get them all.
+            // Without slow start, a new backend would receive all new connections.
             let prefers_idle = pool.policy.counts_load();
             pool.slow_start = if prefers_idle { WARM_UP } else { Duration::ZERO };
         }
@@ -179,7 +179,7 @@ fn policy(balance: Balance) -> Policy {
     }
 }
 
-/// A warning where no backend can be full.
+/// Warns about a queue that is never used because no backend has a connection limit.
 pub(super) fn check_queue(
     pool: &PoolPlan,
     context: RuleContext<'_>,
@@ -187,7 +187,7 @@ pub(super) fn check_queue(
 ) {
     let capped = pool.connection_limit.is_some()
         || pool.backends.iter().any(|backend| backend.max_connections.is_some());
-    // Without backends the queue is for those of routes.
+    // If the rule has no backends, the queue applies to the backends of its routes.
     if pool.queue.size > 0 && !capped && !pool.backends.is_empty() {
         let message = "the queue is never used, because no backend has a connection limit";
         let hint = "add `backend_connection_limit` or `max_connections`";
@@ -195,7 +195,7 @@ pub(super) fn check_queue(
     }
 }
 
-/// A warning where checks by gRPC go well, and calls cannot.
+/// Warns if gRPC health checks would pass while gRPC calls cannot succeed.
 pub(super) fn check_calls(
     pool: &PoolPlan,
     context: RuleContext<'_>,
@@ -212,7 +212,7 @@ pub(super) fn check_calls(
     }
 }
 
-/// Warnings where a circuit breaker can do nothing.
+/// Warns if a circuit breaker can have no effect.
 pub(super) fn check_breaker(
     pool: &PoolPlan,
     context: RuleContext<'_>,
@@ -241,7 +241,7 @@ pub(super) fn check_breaker(
             diagnostics.warn(&at(key), message, hint);
         }
     }
-    // A name may have any number of addresses.
+    // A DNS name may resolve to any number of addresses.
     let known = pool.backends.iter().all(|backend| backend.address.literal().is_some());
     let taking = pool.backends.iter().filter(|backend| backend.weight > 0).count();
     if breaker.opens() && known && taking > 0 && most_out(&pool.outlier, taking) == 0 {

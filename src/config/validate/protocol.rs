@@ -1,13 +1,13 @@
-//! Keys that only one protocol has a use for.
+//! Validation of protocol-specific keys.
 
 use super::Diagnostics;
 use super::context::RuleContext;
 use crate::config::error::quote;
 use crate::config::file::{self, Balance, LimitKey, Mode, Protocol};
 
-/// Faults for what the rule's protocol cannot do.
+/// Reports settings that the rule's protocol does not support.
 pub(super) fn check(context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>) {
-    // Which one was meant is not known.
+    // The intended protocol is unknown.
     if diagnostics.positions.is_rejected(&context.field("protocol")) {
         return;
     }
@@ -22,7 +22,7 @@ pub(super) fn check(context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>)
     }
 }
 
-/// Keys of a rule that say what becomes of requests.
+/// Rule keys that apply only to HTTP requests.
 const OF_REQUESTS: &[&str] = &[
     "routes",
     "http",
@@ -61,7 +61,7 @@ fn check_tcp(rule: &file::Rule, context: RuleContext<'_>, diagnostics: &mut Diag
     }
 }
 
-/// Faults for what goes by the latency of answers, where nothing is known of answers.
+/// Reports settings that need response latency, which a TCP rule does not measure.
 fn check_latency(rule: &file::Rule, context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>) {
     let message = "requires response latency, which a TCP rule does not measure";
     if rule.balance == Balance::PeakEwma {

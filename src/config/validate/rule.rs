@@ -1,4 +1,4 @@
-//! Validation of rules: their names, and the plan of each from its parts.
+//! Validates rule names and assembles each rule's plan.
 
 mod shadowing;
 
@@ -35,7 +35,7 @@ pub(super) fn plans(
         let at = format!("rules[{i}]");
         let name = name(rule, i);
         match named.get(&name) {
-            // Both have the name of their address: `listeners` reports that.
+            // Both rules are named after the same address, which `listeners` reports.
             Some(first) if rule.name.is_none() && unnamed(*first) => {}
             Some(first) => {
                 let message = format!("{} is already the name of rules[{first}]", quote(&name.0));
@@ -61,14 +61,14 @@ pub(super) fn plans(
     plans
 }
 
-/// Whether a cap or a rate is counted over the cluster.
+/// Whether the rule has a cluster-wide limit.
 fn is_cluster_wide(rule: &file::Rule) -> bool {
     let backends = rule.backend_connection_limit.as_ref().and_then(|limit| limit.scope);
     let bandwidth = rule.bandwidth_limit.as_ref().and_then(|limit| limit.scope);
     [rule.connection_limit.scope, backends, bandwidth].contains(&Some(file::Scope::Cluster))
 }
 
-/// The name as written, or the first listener.
+/// The explicit name, or else the address of the first listener.
 fn name(rule: &file::Rule, i: usize) -> RuleName {
     let name = rule.name.clone();
     let name =
@@ -102,7 +102,7 @@ fn plan(
         warn_of_auto(&pool, http, context, diagnostics);
         shadowing::check(http, context, diagnostics);
     }
-    // An HTTP rule counts requests, and has its limits in its own plan.
+    // An HTTP rule limits requests, so its limits are in the HTTP plan.
     let rate_limit = match &http {
         Some(_) => None,
         None => {
@@ -128,7 +128,7 @@ fn plan(
     }
 }
 
-/// Warns where backends are to choose a protocol and none can, for they do so by TLS.
+/// Warns if the backend protocol is `auto` but no backend uses TLS, which ALPN requires.
 fn warn_of_auto(
     pool: &PoolPlan,
     http: &HttpPlan,
@@ -166,7 +166,7 @@ fn authorization(
     Some(authorization::plan(written, backends, routes, &at, diagnostics))
 }
 
-/// Faults for rules that have the name by which a route is known.
+/// Reports rule names that collide with the full name of a route.
 fn check_route_names(plans: &[(usize, RulePlan)], diagnostics: &mut Diagnostics<'_>) {
     let rules: HashMap<&RuleName, usize> = plans.iter().map(|(i, rule)| (&rule.name, *i)).collect();
     for (_, rule) in plans {
@@ -197,7 +197,7 @@ fn proxy_from(
     if !rule.proxy_protocol.accept {
         return None;
     }
-    // Refused items already have their fault.
+    // Rejected items already have their own errors.
     if trusted.is_empty() && !diagnostics.positions.has("trusted_proxies[0]") {
         let message = "no proxy is trusted, so every connection would be rejected";
         let hint = "list the proxies' addresses in `trusted_proxies:`";

@@ -1,5 +1,4 @@
-//! Validation of `tls:`: where TLS with clients ends, which certificates they are shown and asked
-//! for, and the backends that a server name leads to.
+//! Validation of `tls:`: termination, server and client certificates, and SNI routing.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -31,7 +30,7 @@ pub(super) fn plan(
     }
 }
 
-/// Faults for keys that need TLS to be decrypted here.
+/// Reports keys that require TLS termination.
 fn check_passthrough(tls: &file::Tls, at: &str, diagnostics: &mut Diagnostics<'_>) {
     for (key, written) in [
         ("cert", tls.cert.is_some()),
@@ -67,7 +66,7 @@ fn terminate(
         if alpn.is_empty() {
             alpn = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         }
-        // The loop that serves 1.1 serves both.
+        // The HTTP/1.1 server also handles HTTP/1.0.
         if alpn.iter().any(|name| name == b"http/1.1") {
             alpn.push(b"http/1.0".to_vec());
         }
@@ -84,8 +83,7 @@ fn terminate(
         },
         alpn,
     };
-    // Built here, where a fault can still be reported: each file may be good and the combination
-    // not.
+    // Build the terminator now to report files that are valid individually but not in combination.
     let tickets = Arc::new(TicketKeys::default()).ticketer(b"tried");
     if let Err(error) = Terminator::new(&plan, tickets) {
         diagnostics.error(at, error.to_string(), "fix the certificate files");
@@ -153,7 +151,7 @@ fn certificates(tls: &file::Tls, at: &str, diagnostics: &mut Diagnostics<'_>) ->
     served
 }
 
-/// A warning where the certificate does not hold `name`: clients that ask for it would refuse it.
+/// Warns if the certificate does not cover `name`, because clients would reject it.
 fn check_server_name(
     certificate: &Certificate,
     name: &str,
@@ -184,7 +182,7 @@ fn clients(tls: &file::Tls, at: &str, diagnostics: &mut Diagnostics<'_>) -> Opti
     for (key, written) in
         [("client_auth", tls.client_auth.is_some()), ("client_crl", tls.client_crl.is_some())]
     {
-        // A refused value already has its fault.
+        // A rejected value already has its own error.
         if written
             && tls.client_ca.is_none()
             && !diagnostics.positions.has(&format!("{at}.client_ca"))

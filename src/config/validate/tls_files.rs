@@ -1,5 +1,5 @@
-//! Validation of the files of TLS: what is wrong with one is a fault at its key, and a certificate
-//! that expires soon is a warning, once for each file.
+//! Validation of TLS files. An invalid file is an error at its key. A certificate that expires soon
+//! produces one warning per file.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ impl AdminPlan {
 }
 
 impl Diagnostics<'_> {
-    /// The key of `cert`: the one that is written, or else the one in the same file.
+    /// The private key file for `cert`: the configured one, or else the certificate file itself.
     pub(super) fn key_file<'a>(
         &self,
         at: &str,
@@ -38,7 +38,7 @@ impl Diagnostics<'_> {
         cert.filter(|cert| CertificateFiles::has_key(&self.file(cert)))
     }
 
-    /// Reads the certificate that the section `at` names, which is shown to clients.
+    /// Reads the certificate in the section `at`, which is presented to clients.
     pub(super) fn server_certificate(
         &mut self,
         at: &str,
@@ -55,7 +55,7 @@ impl Diagnostics<'_> {
         Some(certificate)
     }
 
-    /// Reads the certificate that the section `at` names, which is shown to backends.
+    /// Reads the certificate in the section `at`, which is presented to backends.
     pub(super) fn client_certificate(
         &mut self,
         at: &str,
@@ -100,7 +100,7 @@ impl Diagnostics<'_> {
         Some(certificate)
     }
 
-    /// Reads the authorities that `field` names.
+    /// Reads the CA certificates that `field` references.
     pub(super) fn ca_certificates(&mut self, field: &str, file: &Path) -> Option<Arc<Roots>> {
         let roots = self.roots(field, file)?;
         if self.warned.insert(roots.file.clone()) {
@@ -109,7 +109,7 @@ impl Diagnostics<'_> {
         Some(roots)
     }
 
-    /// Reads the certificates that `field` names, whose dates do not matter.
+    /// Reads the certificates that `field` references, without checking their dates.
     pub(super) fn roots(&mut self, field: &str, file: &Path) -> Option<Arc<Roots>> {
         let read = {
             let file = self.file(file);
@@ -131,7 +131,7 @@ impl Diagnostics<'_> {
         Some(revoked)
     }
 
-    /// How many certificate authorities this machine trusts.
+    /// The number of CAs in the system trust store.
     pub(super) fn system_roots(&mut self) -> usize {
         *self
             .system_roots

@@ -1,11 +1,11 @@
-//! `auth:`: who judges which requests, and what is wrong with it.
+//! `auth:` inheritance and errors.
 
 use std::fs;
 
 use super::*;
 use crate::proxy::auth_plan::{AuthMethod, AuthPlan};
 
-/// Files of users: a good one, a weak one, a broken one and one without anybody.
+/// Creates a valid, a weak, a malformed and an empty user file.
 fn dir() -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     let write = |name: &str, text: String| fs::write(dir.path().join(name), text).unwrap();
@@ -41,7 +41,7 @@ routes:
     assert_eq!(realm(&http.options), Some("web"));
     let realms: Vec<_> = http.routes.iter().map(|route| realm(&route.options)).collect();
     assert_eq!(realms, [Some("web"), Some("staff"), None, Some("/verify?a")]);
-    // Whoever believes `Remote-User` believes it on every way there.
+    // Backends trust `Remote-User`, so it must be reserved on every route.
     for options in http.routes.iter().map(|route| &route.options).chain([&http.options]) {
         assert_eq!(**options.reserved_headers, ["Remote-User".to_owned()]);
     }

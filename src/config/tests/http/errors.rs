@@ -1,8 +1,8 @@
-//! Faults of HTTP rules, each with what to write instead.
+//! Errors and hints for HTTP rules.
 
 use super::*;
 
-/// Every fault as `field: what; remedy`, for a rule with `more`.
+/// Every error as `field: message; hint`, for a rule with `more`.
 #[track_caller]
 pub(super) fn errors(more: &str) -> Vec<String> {
     let text = http_rule(more);

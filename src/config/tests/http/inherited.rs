@@ -1,10 +1,10 @@
-//! What a rule says of the requests of all its routes.
+//! Settings that routes inherit from their rule.
 
 use super::errors::errors;
 use super::*;
 use crate::config::schema::{Key, Kind, Presence};
 
-/// Keys of the section that each item of the list `name` is.
+/// The keys of an item in the list `name`.
 fn items_of(keys: &'static [Key], name: &str) -> &'static [Key] {
     let key = keys.iter().find(|key| key.name == name).unwrap();
     match &key.presence {

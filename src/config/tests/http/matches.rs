@@ -1,4 +1,4 @@
-//! Matches with several values, any of which is taken.
+//! Matches with several alternative values.
 
 mod shadowing;
 

@@ -1,4 +1,4 @@
-//! `error_pages`: which page stands for which answers, and what is wrong with a file.
+//! `error_pages`: page selection and file errors.
 
 use std::fs;
 
@@ -9,7 +9,7 @@ fn write(dir: &Path, name: &str, text: impl AsRef<[u8]>) {
     fs::write(dir.join(name), text).unwrap();
 }
 
-/// The page for `status`, filled in, with its form.
+/// The format and rendered body of the page for `status`.
 fn shown(options: &HttpOptions, status: u16) -> Option<(Format, String)> {
     let page = options.error_pages.choose(status, Accept::ANYTHING)?;
     let mut text = Vec::new();
@@ -46,7 +46,7 @@ fn a_status_goes_before_its_class_and_a_route_before_its_rule() {
     assert_ne!(again.plan, loaded.plan, "a reload would take it for the same");
     let http = again.plan.rules[0].http.as_ref().unwrap();
     assert_eq!(shown(&http.options, 404), page(Format::Text, "changed"));
-    // Each node may have its files elsewhere.
+    // File paths may differ between nodes.
     assert_eq!(again.plan.digest, loaded.plan.digest);
     write(dir.path(), "other.txt", "");
     let elsewhere = PAGES.replace("404: 404.txt", "404: other.txt");

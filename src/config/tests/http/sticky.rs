@@ -43,7 +43,7 @@ routes:
     assert_eq!(a.options.sticky, http.options.sticky);
     assert_eq!(b.options.sticky, Some(StickyPlan::Header("x-user".to_owned())));
     assert_eq!((&c.options.sticky, &d.options.sticky), (&None, &Some(StickyPlan::Client)));
-    // What binds by hash chooses by hash.
+    // Hash-based sticky sessions imply consistent hashing.
     let policies = |route: &RoutePlan| {
         route.action.groups().iter().map(|group| group.pool.policy).collect::<Vec<_>>()
     };

@@ -1,4 +1,4 @@
-//! Validation of `auth:`: who judges the requests of a rule, or of a route.
+//! Validation of `auth:` on a rule or route.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::proxy::auth_plan::{AuthMethod, AuthPlan, ForwardPlan, UserFile};
 use crate::proxy::http_plan::HttpOptions;
 use crate::upstream::{BackendPlan, PoolPlan};
 
-/// What `written` asks for; where nothing is, what holds for the rule.
+/// Builds the auth plan from `written`, or inherits `base` if the section is absent.
 pub(super) fn plan(
     written: Option<&file::Auth>,
     base: Option<&Arc<AuthPlan>>,
@@ -50,7 +50,7 @@ pub(super) fn plan(
         (None, Some(url)) => {
             AuthMethod::Forward(Box::new(forward(written, &url.0, &at, context, diagnostics)?))
         }
-        // It was refused, and has its fault.
+        // The error has already been reported.
         (None, None) => return None,
     };
     let (allow_preflight, hide_credentials) = (written.allow_preflight, written.hide_credentials);
@@ -109,7 +109,7 @@ fn forward(
     };
     let backend_headers = names("backend_headers", &written.backend_headers);
     let client_headers = names("client_headers", &written.client_headers);
-    // Nodes share what they know of its health under this name. No route can have it.
+    // Nodes share the auth service's health under this name, which no route can have.
     let rule = RuleName::from(format!("{}/#auth", rule_name(context)).as_str());
     let backend = BackendPlan { tls, ..BackendPlan::new(endpoint) };
     let pool = PoolPlan { backends: vec![backend], ..PoolPlan::new(rule) };
@@ -124,7 +124,7 @@ fn forward(
     })
 }
 
-/// The name of the rule, also for a route of it.
+/// The rule's name, even if `context` describes one of its routes.
 fn rule_name(context: RuleContext<'_>) -> &str {
     let name = &*context.name.0;
     match context.at == context.rule_at {
@@ -133,14 +133,14 @@ fn rule_name(context: RuleContext<'_>) -> &str {
     }
 }
 
-/// Has no client write what backends believe of any authority of the rule: not on routes that ask
-/// another one, nor on those that ask none.
+/// Prevents clients from spoofing the headers that any of the rule's auth services sets. This also
+/// covers routes that use another auth service or none.
 pub(super) fn reserve_headers<'a>(options: impl Iterator<Item = &'a mut HttpOptions>) {
     let mut options: Vec<_> = options.collect();
     let mut reserved: Vec<String> = Vec::new();
     for auth in options.iter().filter_map(|options| options.auth.as_ref()) {
         for name in auth.backend_headers() {
-            // Those are the clients' own on other routes.
+            // On other routes, these headers legitimately come from the client.
             let own = ["authorization", "cookie"].iter().any(|known| same(known, name));
             if !own && !reserved.iter().any(|known| same(known, name)) {
                 reserved.push(name.clone());
@@ -154,7 +154,7 @@ pub(super) fn reserve_headers<'a>(options: impl Iterator<Item = &'a mut HttpOpti
     }
 }
 
-/// A fault for a header that both the file and an authority write.
+/// Reports headers that are set by both the configuration and an auth service.
 pub(super) fn check_headers<'a>(
     headers: &file::Headers,
     auth: impl IntoIterator<Item = &'a Arc<AuthPlan>>,
@@ -173,7 +173,7 @@ pub(super) fn check_headers<'a>(
 }
 
 impl Diagnostics<'_> {
-    /// Reads the users that `field` names.
+    /// Reads the user file that `field` references.
     fn users(&mut self, field: &str, file: &Path) -> Option<Arc<UserFile>> {
         let read = {
             let file = self.file(file);

@@ -8,7 +8,8 @@ use crate::config::validate::context::RuleContext;
 use crate::http::compression::{Coding, CompressionPlan, Types};
 use crate::proxy::http_plan::HttpOptions;
 
-/// What is compressed by a rule or a route; `base` holds where nothing is `written`. `None`: nothing.
+/// Builds the compression plan of a rule or route, inheriting from `base` if the section is absent.
+/// Returns `None` if compression is off.
 pub(super) fn plan(
     written: Option<&file::Compression>,
     base: &HttpOptions,

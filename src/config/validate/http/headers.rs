@@ -1,4 +1,4 @@
-//! Changes to headers, of a rule and of its routes.
+//! Validation of the header edits of rules and routes.
 
 use super::super::Diagnostics;
 use crate::config::file;
@@ -7,7 +7,7 @@ use crate::http::field_name::same;
 use crate::proxy::HttpRule;
 use crate::proxy::http_plan::HeaderEdits;
 
-/// What is written as `key`, a rule's or a route's own.
+/// Builds the edits under `key`, without inherited edits.
 pub(super) fn plan(
     written: &file::Headers,
     key: &str,
@@ -27,7 +27,7 @@ pub(super) fn plan(
     edits
 }
 
-/// The changes of a rule, and then those of a route to what comes of them, as one.
+/// Combines two sets of edits into one that applies the rule's first and then the route's.
 pub(super) fn joined(rule: &HeaderEdits, route: &HeaderEdits) -> HeaderEdits {
     let names = || route.set.iter().map(|(name, _)| name).chain(&route.remove);
     let stays = |name: &str| !names().any(|own| same(own, name));
@@ -49,7 +49,7 @@ mod tests {
 
     use super::*;
 
-    /// What becomes of fields, sorted by their names.
+    /// Applies `edits` to `fields` and sorts the result by name.
     fn applied(edits: &HeaderEdits, mut fields: Vec<(String, String)>) -> Vec<(String, String)> {
         let gone = |name: &str| {
             edits
@@ -64,7 +64,7 @@ mod tests {
         fields
     }
 
-    /// Those that a configuration may have: no name is set or removed twice.
+    /// Generates valid edits, in which no name is set or removed twice.
     fn any_edits() -> impl Strategy<Value = HeaderEdits> {
         let name = || prop::sample::select(vec!["a", "b", "C", "c-d", "C_D", "e"]);
         let pairs = || prop::collection::vec((name(), "[0-9]"), 0..4);

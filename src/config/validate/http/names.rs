@@ -1,4 +1,4 @@
-//! Names of routes: as written, or made from what a route matches.
+//! Route names, either explicit or derived from the route's match.
 
 use std::collections::HashMap;
 
@@ -7,7 +7,7 @@ use crate::config::error::quote;
 use crate::config::file::{Items, Match, Route};
 use crate::config::validate::Diagnostics;
 
-/// The name of each route, unique in the rule `at`; a refused route has none.
+/// The name of each route, unique within the rule `at`. A rejected route has no name.
 pub(super) fn name_routes(
     routes: &Items<Route>,
     at: &str,
@@ -45,13 +45,13 @@ pub(super) fn name_routes(
     names
 }
 
-/// `GET-www.example.com-v1-users` of a match with that method, host and path. Of several hosts or
-/// paths the first, so that the route keeps its name, and its counts, when others join it.
+/// Derives a name such as `GET-www.example.com-v1-users` from the method, host and path. Only the
+/// first host and path are used, so that adding more preserves the route's name and counters.
 fn name_from(matches: &Match) -> String {
     let paths = [&matches.path, &matches.path_prefix, &matches.path_regex];
     let path = paths.into_iter().filter_map(|paths| paths.iter().flatten().next());
     let host = matches.host.iter().flatten().next().map(|host| &host.0);
-    // Not their values, which may be secrets.
+    // Use only header names, because the values may be secrets.
     let headers = matches.headers.keys();
     let parts = matches.method.iter().flatten().chain(host).chain(path).chain(headers);
     let mut name = String::new();
@@ -63,7 +63,7 @@ fn name_from(matches: &Match) -> String {
             }
         }
     }
-    // As long as a written one may be; all that is left is ASCII.
+    // Apply the same limit as for explicit names. The name is ASCII, so truncation is safe.
     name.truncate(128);
     if name.is_empty() { "all".to_owned() } else { name }
 }

@@ -1,4 +1,4 @@
-//! Validation of `error_pages`: each file is read here, so that an answer never waits for a disk.
+//! Validation of `error_pages`. Files are read at load time, so responses never wait for disk I/O.
 
 use std::collections::BTreeMap;
 use std::io::Read as _;
@@ -14,10 +14,10 @@ use crate::http::accept::Format;
 use crate::http::error_page::{ErrorPage, ErrorPages};
 use crate::http::status::REFUSALS;
 
-/// A page is in memory once for every client that is being refused.
+/// Maximum page size. Each error response in flight holds a copy in memory.
 const MAX_BYTES: u64 = 64 << 10;
 
-/// The pages of `base`, with those that are `written` in their place.
+/// Applies the `written` pages on top of `base`.
 pub(super) fn pages(
     written: &BTreeMap<String, Items<PathBuf>>,
     base: &Arc<ErrorPages>,
@@ -28,7 +28,7 @@ pub(super) fn pages(
         return Arc::clone(base);
     }
     let mut pages = ErrorPages::clone(base);
-    // `5xx` before `502`, which replaces it.
+    // Apply `5xx` before `502`, so that the specific status wins.
     for (status, files) in written.iter().rev() {
         let at = context.field(&format!("error_pages.{status}"));
         let mut read: Vec<Arc<ErrorPage>> = Vec::with_capacity(files.len());
@@ -62,7 +62,7 @@ pub(super) fn pages(
 }
 
 impl Diagnostics<'_> {
-    /// Reads a page, once for all that name it.
+    /// Reads a page, or returns it from the cache.
     fn error_page(&mut self, path: &Path) -> Result<Arc<ErrorPage>, Problem> {
         if let Some(read) = self.pages.get(path) {
             return read.clone();

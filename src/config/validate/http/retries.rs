@@ -10,8 +10,8 @@ use crate::config::validate::context::RuleContext;
 use crate::http::retry::{RetriedMethods, RetryPlan};
 use crate::proxy::http_plan::HttpOptions;
 
-/// The retries of a rule or a route with these `options`, whose own are those that hold where none are
-/// `written`. `None`: each request is tried once.
+/// Builds the retry plan of a rule or route, inheriting from `options` if the section is absent.
+/// Returns `None` if retries are off.
 pub(super) fn plan(
     written: Option<&file::Retries>,
     options: &HttpOptions,
@@ -73,7 +73,7 @@ fn methods(
     RetriedMethods::Listed(listed)
 }
 
-/// A warning for a time that no try ever comes to.
+/// Warns about a timeout that no attempt can reach.
 fn check_timeouts(
     plan: &RetryPlan,
     options: &HttpOptions,

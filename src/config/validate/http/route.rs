@@ -1,4 +1,4 @@
-//! Validation of one route: what it matches, and what its requests get.
+//! Validation of a route's match and action.
 
 use super::pages::pages;
 use super::{Base, auth, compression, headers, retries, sticky};
@@ -105,7 +105,7 @@ fn may_begin_with(paths: &[PathMatch], prefix: &str) -> bool {
     paths.is_empty() || paths.iter().any(may)
 }
 
-/// The most hosts times paths that one route may match: the router knows each host with each path.
+/// Maximum number of host and path combinations per route. The router stores each combination.
 const MAX_MATCHES: usize = 10_000;
 
 fn matches(
@@ -197,7 +197,7 @@ fn action(
 
 const REDIRECTS: &str = "write 301, 302, 303, 307 or 308";
 
-/// Warnings for settings of backends where no request goes to one.
+/// Warns about backend settings on a route that does not forward requests.
 fn check_unforwarded(context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>) {
     let of_requests = ["strip_prefix", "rewrite_prefix", "request_headers", "bandwidth_limit"];
     for key in of_requests.iter().chain(file::INHERITED) {
@@ -240,7 +240,7 @@ fn groups(
             0 => context.name.clone(),
             others => RuleName::from(format!("{}#{}", context.name, others + 1).as_str()),
         };
-        // What nodes share, they share under the group's own name.
+        // Nodes share each group's state under the group's name.
         let id = LimitId::of_rule(&name);
         groups.push(Group {
             weight,
@@ -268,7 +268,7 @@ fn groups(
         let message = "every weight is 0, so no group receives requests";
         diagnostics.error(&context.field("groups"), message, "set at least one weight above 0");
     }
-    // Where the rule's own holds, the rule's backends may be enough.
+    // Skip an inherited circuit breaker, which may be useful for the rule's backends.
     if route.circuit_breaker.is_some() {
         groups.iter().for_each(|group| pool::check_breaker(&group.pool, context, diagnostics));
     }
@@ -281,7 +281,7 @@ fn groups(
     groups
 }
 
-/// Faults for backends that are the rule itself.
+/// Reports backends that point to the rule's own listeners.
 fn check_loops(
     rule: &file::Rule,
     backends: &Items<file::Backend>,
@@ -305,7 +305,8 @@ fn check_loops(
     }
 }
 
-/// The route's own. `rewrite_prefix` alone goes in the place of the prefix that is matched.
+/// The route's own prefix settings. Without `strip_prefix`, `rewrite_prefix` replaces the matched
+/// prefix.
 fn prefixes(
     route: &file::Route,
     context: RuleContext<'_>,

@@ -8,11 +8,11 @@ use crate::config::validate::context::RuleContext;
 use crate::proxy::http_plan::{CookiePlan, StickyPlan};
 use crate::upstream::PoolPlan;
 
-/// Keys that say something of the cookie.
+/// Keys that configure the cookie.
 const OF_COOKIE: [&str; 6] = ["name", "ttl", "path", "domain", "secure", "same_site"];
 
-/// `None`: clients do not keep their backends. `balance` is what is written beside it, and `hosts` are
-/// those that are matched.
+/// Returns `None` if sticky sessions are off. `balance` is the setting in the same rule or route,
+/// and `hosts` are the matched hosts.
 pub(super) fn plan(
     written: &Sticky,
     balance: Option<Balance>,
@@ -103,7 +103,7 @@ fn cookie(
     }
 }
 
-/// Has `pool` choose by hash where that is what binds its clients.
+/// Switches `pool` to consistent hashing if sticky sessions are hash-based.
 pub(in crate::config::validate) fn settle(sticky: Option<&StickyPlan>, pool: &mut PoolPlan) {
     if sticky.is_some_and(StickyPlan::is_by_hash) {
         pool.policy = Policy::ConsistentHash;
