@@ -99,7 +99,7 @@ pub struct AdminPlan {
     pub token_file: ReadFrom,
     /// The certificate presented to TLS clients.
     pub tls: Option<Arc<Certificate>>,
-    /// The address of an unauthenticated listener that serves only health endpoints.
+    /// The address of an unauthenticated listener that reports only whether this node is ready.
     pub health: Option<SocketAddr>,
     /// Additional browser origins, such as those of reverse proxies, that may make changes.
     /// Requires a token.

@@ -61,7 +61,7 @@ pub(super) fn fill(key: &str, at: &str, written: &Mapping, plan: &Plan) -> Fill 
         ("sticky", "name" | "ttl" | "path" | "domain" | "secure" | "same_site") => {
             only_if(!has("by") || is("by", "cookie"))
         }
-        // These keys apply to only one of the two authentication methods.
+        // These keys apply only to forward authentication.
         ("auth", "timeout" | "backend_headers" | "client_headers") => only_if(has("forward")),
         ("circuit_breaker", "min_requests") => only_if(has("error_rate")),
         ("circuit_breaker", "open_for") => {

@@ -128,7 +128,7 @@ impl ConfigScalar for BackendAddress {
         Ok(BackendAddress { endpoint, tls })
     }
 
-    /// Omits the scheme, because TLS enters the digest through the TLS settings.
+    /// Omits the scheme. Only explicit TLS settings contribute to the digest.
     fn canonical(&self) -> String {
         self.endpoint.canonical()
     }

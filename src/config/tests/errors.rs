@@ -182,7 +182,7 @@ fn a_conflict_with_the_push_pull_listener_names_both() {
             "rules: [{{ name: web, listen: \"127.0.0.1:9911\", backends: [\"a:1\"] }}]\ncluster: {{ {more} }}\n"
         )
     };
-    // Gossip also listens on TCP; UDP alone would not conflict with a rule.
+    // The cluster also listens on TCP; UDP alone would not conflict with a rule.
     let found = reported(&cluster("bind_addr: \"0.0.0.0:9911\""));
     assert_eq!(found.len(), 1, "{found:?}");
     let both = "9911 of rule `web` conflicts with `cluster.sync_addr` (0.0.0.0:9911)";

@@ -73,7 +73,7 @@ fn methods(
     RetriedMethods::Listed(listed)
 }
 
-/// Warns about a timeout that no attempt can reach.
+/// Warns if `per_try_timeout` has no effect because another timeout expires first.
 fn check_timeouts(
     plan: &RetryPlan,
     options: &HttpOptions,
