@@ -1,34 +1,33 @@
-//! In which form a client would read an answer of this proxy's own, by its `Accept` (RFC 9110,
-//! section 12.5.1).
+//! Selects the format of a local response from the client's `Accept` header (RFC 9110, section
+//! 12.5.1).
 
 use super::field_name::same;
 use super::message::Field;
 
-/// A form of an answer.
+/// The format of a response body.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Format {
-    /// For a terminal, and for whoever takes anything: curl, wget, images, scripts.
+    /// Plain text, for terminals and clients that accept any type: curl, wget, images, scripts.
     #[default]
     Text,
-    /// For programs that ask for it.
+    /// JSON, for programs that request it.
     Json,
-    /// For browsers, which name it first when they open a page.
+    /// HTML, which browsers list first when they open a page.
     Html,
 }
 
-/// How well a range fits: its quality in thousandths, how narrow it is, and how far in front it
-/// stands.
+/// How well a media range matches: its quality in thousandths, its specificity and its position.
 type Fit = (u16, u8, std::cmp::Reverse<usize>);
 
-/// The forms that a client takes, what it likes best first.
+/// The formats that a client accepts, in order of preference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Accept([Option<Format>; 3]);
 
 impl Accept {
-    /// Of a client that says nothing, or whose head could not be read.
+    /// Used when the client sends no `Accept` header or its request could not be parsed.
     pub const ANYTHING: Self = Self([Some(Format::Text), Some(Format::Json), Some(Format::Html)]);
 
-    /// By the fields of its request.
+    /// Parses the `Accept` headers among `fields`.
     pub fn by(fields: &[Field<'_>]) -> Self {
         let says = |field: &&Field<'_>| same(field.name, "accept") && !field.value.is_empty();
         let mut accepts = fields.iter().filter(says).peekable();
@@ -44,26 +43,25 @@ impl Accept {
             let quality = parts.find_map(quality).unwrap_or(1000);
             for (fit, format) in &mut fits {
                 let narrow = format.narrowness(kind);
-                // Of several ranges that hold a type, the narrowest has the say.
+                // If several ranges match a type, the most specific range applies.
                 if narrow > fit.map_or(0, |(_, narrow, _)| narrow) {
                     *fit = Some((quality, narrow, std::cmp::Reverse(place)));
                 }
             }
         }
-        // Stable: what is liked alike keeps its order.
+        // The sort is stable, so equally preferred formats keep their order.
         fits.sort_by_key(|(fit, _)| std::cmp::Reverse(*fit));
         Self(fits.map(|(fit, format)| fit.filter(|fit| fit.0 > 0).map(|_| format)))
     }
 
-    /// The form to answer in. A client that takes none of them gets text all the same: an answer
-    /// that it did not ask for tells it more than none.
+    /// The preferred format. Falls back to text if the client accepts none, because a response in
+    /// the wrong format is more useful than no response.
     pub fn best(self) -> Format {
         self.0[0].unwrap_or_default()
     }
 
-    /// The form to answer in when only some are `there`; `None`: none of these will do. Who likes
-    /// JSON best is a program, and takes no page for people, though it often ends its list with
-    /// `*/*`.
+    /// The preferred format among those for which `there` is true, if any. A client that prefers
+    /// JSON is a program and never gets another format, although its list often ends with `*/*`.
     pub fn best_of(self, there: impl Fn(Format) -> bool) -> Option<Format> {
         let mut taken = self.0.into_iter().flatten();
         let program = self.best() == Format::Json;
@@ -81,7 +79,8 @@ impl Format {
         }
     }
 
-    /// 3 for a range that names this form, 2 for its family, 1 for `*/*`, 0 for one without it.
+    /// The specificity of `range`: 3 for an exact match, 2 for `type/*`, 1 for `*/*`, 0 for no
+    /// match.
     fn narrowness(self, range: &[u8]) -> u8 {
         let is = |known: &str| range.eq_ignore_ascii_case(known.as_bytes());
         let (named, family) = match self {
@@ -101,7 +100,7 @@ impl Format {
     }
 }
 
-/// The thousandths of a `q=0.85`; `None` for another parameter.
+/// Parses a parameter such as `q=0.85` into thousandths. Returns `None` for other parameters.
 fn quality(parameter: &[u8]) -> Option<u16> {
     let value = parameter.strip_prefix(b"q=").or_else(|| parameter.strip_prefix(b"Q="))?;
     let (whole, digits) = value.split_first()?;

@@ -1,21 +1,21 @@
-//! The host and the port that a request is for (RFC 9110, section 7.2).
+//! The target host and port of a request (RFC 9110, section 7.2).
 
 use std::net::Ipv6Addr;
 
-/// `uri-host [ ":" port ]`, checked. Without user-info, and its host is not empty.
+/// A validated `uri-host [ ":" port ]`. It has no userinfo, and the host is not empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Authority<'b> {
-    /// All of it, as it was written.
+    /// The complete authority, as received.
     pub text: &'b str,
-    /// A name, an IPv4 address, or an IPv6 address in brackets; as it was written.
+    /// A name, an IPv4 address or a bracketed IPv6 address, as received.
     pub host: &'b str,
-    /// The port, if one is named: `host:` names none.
+    /// The port, if present. `host:` has no port.
     pub port: Option<u16>,
 }
 
 impl<'b> Authority<'b> {
-    /// Reads `value`; `None`: it is something else. An address with a zone, or of a version of IP
-    /// to come, is something else too: no server can be meant by it.
+    /// Parses `value`, or returns `None` if it is invalid. Addresses with a zone and `IPvFuture`
+    /// literals are rejected, because they cannot identify a server.
     pub fn parse(value: &'b [u8]) -> Option<Self> {
         let text = std::str::from_utf8(value).ok()?;
         let end = match text.strip_prefix('[') {
@@ -39,14 +39,14 @@ impl<'b> Authority<'b> {
         valid.then_some(Self { text, host, port })
     }
 
-    /// Whether both are the same place, where `default_port` is meant by none.
+    /// Whether both name the same host and port. A missing port means `default_port`.
     pub fn agrees(&self, other: &Authority<'_>, default_port: u16) -> bool {
         self.host.eq_ignore_ascii_case(other.host)
             && self.port.unwrap_or(default_port) == other.port.unwrap_or(default_port)
     }
 }
 
-/// Whether it is a `reg-name` of RFC 3986, section 3.2.2, and not empty. IPv4 addresses are.
+/// Whether `name` is a non-empty `reg-name` (RFC 3986, section 3.2.2). IPv4 addresses qualify.
 fn is_name(name: &[u8]) -> bool {
     let is_plain = |part: &[u8]| part.iter().all(|byte| NAME_BYTES[usize::from(*byte)]);
     let is_escaped = |rest: &[u8]| {
@@ -57,8 +57,8 @@ fn is_name(name: &[u8]) -> bool {
         && (is_plain(name) || parts.next().is_some_and(is_plain) && parts.all(is_escaped))
 }
 
-/// What a name may have beside what is escaped by `%`. Every host of every request goes through here,
-/// byte by byte.
+/// The bytes allowed unescaped in a host name. This is a lookup table because it is used for every
+/// byte of every request's host.
 static NAME_BYTES: [bool; 256] = {
     let (mut bytes, mut byte) = ([false; 256], 0);
     while byte < 256 {

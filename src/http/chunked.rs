@@ -1,6 +1,6 @@
-//! Incremental filter of chunked bodies (RFC 9112, section 7.1). It checks what was read, right in
-//! the buffer, and leaves at its front what is to be sent on. A body without extensions and
-//! trailers stays as it is: only the heads of its chunks are looked at.
+//! Incremental filter for chunked bodies (RFC 9112, section 7.1). It validates the input in place
+//! and moves the bytes to forward to the front of the buffer. A body without extensions or trailers
+//! is left unchanged, and only its chunk framing is inspected.
 //!
 //! ```text
 //! Size ─► (Padding) ─► (Extension) ─► SizeLf ─► Data ─► DataCr ─► DataLf ─► Size …
@@ -17,9 +17,9 @@ use super::header_list::HeaderList;
 use super::message::Field;
 use trailers::{is_forwarded, is_forwarded_name};
 
-/// Most digits of a chunk's size.
+/// Maximum number of digits in a chunk size.
 const MOST_DIGITS: u16 = 16;
-/// Most bytes of one chunk's extensions, with the white space before them.
+/// Maximum size in bytes of a chunk's extensions, including leading whitespace.
 const LONGEST_EXTENSION: u16 = 256;
 /// Default limit on the trailer section. It equals the default for headers, because gRPC puts error
 /// details there.
@@ -27,42 +27,42 @@ const LONGEST_TRAILERS: u16 = 32 * 1024;
 /// The highest limit that can be set; the byte counter must be able to exceed it.
 const MAX_TRAILER_LIMIT: u16 = u16::MAX - 1;
 
-/// What is sent on of a body.
+/// The form in which a body is forwarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Output {
-    /// Chunks, without extensions, and the trailer fields that may pass.
+    /// Chunks without extensions, followed by the allowed trailers.
     Chunks,
-    /// The content alone: for those who speak HTTP/1.0.
+    /// Only the content, for HTTP/1.0 recipients.
     Content,
-    /// The content, and apart from it the trailer fields that may pass: for who frames it anew.
+    /// The content, with the allowed trailers kept separately, for callers that reframe the body.
     Apart,
 }
 
-/// What became of the bytes in a buffer.
+/// The result of filtering a buffer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Filtered {
-    /// Bytes at the front of the buffer that are to be sent on.
+    /// Number of bytes to forward from the front of the buffer.
     pub forward: usize,
-    /// Bytes that belonged to the body; more than `forward` if some were dropped. What was behind
-    /// them is still there: the next message begins with it.
+    /// Number of input bytes that belonged to the body. Exceeds `forward` if some were dropped. The
+    /// remaining bytes are untouched and start the next message.
     pub used: usize,
-    /// Bytes of content among them, without the heads of the chunks.
+    /// Number of content bytes, excluding chunk framing.
     pub content: usize,
-    /// Whether the body has ended. What [`ChunkedBody::trailers`] has is then still to be sent.
+    /// Whether the body has ended. If so, the caller must still send [`ChunkedBody::trailers`].
     pub ended: bool,
 }
 
-/// Why a body is no chunked one. Its end is unknown then: both connections are closed.
+/// A malformed chunked body. Its end cannot be determined, so both connections are closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChunkedError {
-    /// A size is not a plain hexadecimal number below 2^63 of 16 digits at most, or what follows it is
-    /// neither white space nor an extension.
+    /// A chunk size is not a hexadecimal number below 2^63 with at most 16 digits, or is followed
+    /// by something other than whitespace or an extension.
     Size,
     /// An extension has a control character or is too long.
     Extension,
     /// A line or a chunk does not end with CR LF.
     LineEnd,
-    /// A trailer line is no field.
+    /// A trailer line is not a valid field.
     Trailer,
     /// The trailer section is too large.
     TrailersTooLarge,
@@ -98,8 +98,8 @@ impl std::error::Error for ChunkedError {}
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Size,
-    /// White space behind a size: the grammar has it before an extension (RFC 9112, section 7.1.1), and
-    /// some servers leave room for eight digits.
+    /// Whitespace after a size. The grammar allows it before an extension (RFC 9112, section
+    /// 7.1.1), and some servers pad the size to eight characters.
     Padding,
     Extension,
     SizeLf,
@@ -118,20 +118,20 @@ enum State {
 pub struct ChunkedBody {
     output: Output,
     state: State,
-    /// Digits of the size, or bytes behind it on its line, or of the trailer section, that were read.
+    /// Bytes read so far of the size, the rest of the size line, or the trailer section.
     counted: u16,
-    /// Bytes of the chunk's data that are still to come.
+    /// Remaining data bytes in the current chunk.
     left: u64,
-    /// Trailer lines that may pass, and the one that is being read. No room is taken without any.
+    /// The allowed trailer lines and the line being read. Does not allocate without trailers.
     trailers: Vec<u8>,
-    /// The trailers are metadata of gRPC.
+    /// Whether the trailers are gRPC metadata.
     metadata: bool,
     /// Limit on the trailer section, in bytes.
     max_trailers: u16,
 }
 
 impl ChunkedBody {
-    /// A body of which nothing was read yet.
+    /// Creates a filter positioned at the start of a body.
     pub const fn new(output: Output) -> Self {
         let trailers = Vec::new();
         Self {
@@ -145,8 +145,8 @@ impl ChunkedBody {
         }
     }
 
-    /// Lets all trailers pass but those that speak of the connection: gRPC keeps them apart from the
-    /// fields of the head, and applications name them as they like.
+    /// Allows all trailers except connection-specific fields. gRPC keeps trailers separate from
+    /// headers, and applications choose their names freely.
     pub fn with_metadata(self) -> Self {
         Self { metadata: true, ..self }
     }
@@ -156,10 +156,10 @@ impl ChunkedBody {
         Self { max_trailers: trailer_limit(max_header), ..self }
     }
 
-    /// Takes in the next bytes of the connection, all of `buffer`.
+    /// Filters `buffer`, which contains the next bytes from the connection.
     ///
     /// # Errors
-    /// They break the rules. Nothing of the buffer is to be sent on.
+    /// The body is malformed. No part of the buffer may be forwarded.
     pub fn filter(&mut self, buffer: &mut [u8]) -> Result<Filtered, ChunkedError> {
         let mut done = Filtered::default();
         while done.used < buffer.len() && self.state != State::Ended {
@@ -190,8 +190,8 @@ impl ChunkedBody {
         Ok(done)
     }
 
-    /// What is to be sent after a body that has ended: the trailer fields that may pass and the
-    /// last empty line. Mostly nothing, for without such fields that line is in the buffer already.
+    /// The bytes to send after the body has ended: the allowed trailers and the final empty line.
+    /// Usually empty, because without trailers that line is already in the buffer.
     pub fn trailers(&self) -> &[u8] {
         if self.state == State::Ended { &self.trailers } else { &[] }
     }
@@ -207,8 +207,8 @@ impl ChunkedBody {
         Some(fields.collect())
     }
 
-    /// Takes in a byte that is not data, and tells whether it is part of a body without extensions
-    /// and trailers.
+    /// Consumes a framing byte. Returns whether it is part of a body without extensions or
+    /// trailers.
     fn step(&mut self, byte: u8) -> Result<bool, ChunkedError> {
         match (self.state, byte) {
             (State::Size, b'\r') if self.counted > 0 => self.state = State::SizeLf,
@@ -276,7 +276,7 @@ impl ChunkedBody {
         let digit = char::from(byte).to_digit(16).ok_or(ChunkedError::Size)?;
         self.counted += 1;
         self.left = self.left << 4 | u64::from(digit);
-        // Many backends read the size into a signed number.
+        // Many backends parse the size as a signed integer.
         if self.counted > MOST_DIGITS || self.left > i64::MAX as u64 {
             return Err(ChunkedError::Size);
         }
@@ -295,7 +295,7 @@ impl ChunkedBody {
         Ok(())
     }
 
-    /// Keeps the line that has just ended, or drops it.
+    /// Keeps or drops the trailer line that has just ended.
     fn end_trailer(&mut self) -> Result<(), ChunkedError> {
         let start = self.trailers.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
         let forwarded =
@@ -332,7 +332,7 @@ fn trailer_limit(max_header: usize) -> u16 {
     max_header.clamp(LONGEST_TRAILERS.into(), MAX_TRAILER_LIMIT.into()) as u16
 }
 
-/// Whether neither an extension nor a field may have `byte`.
+/// Whether `byte` is forbidden in extensions and trailers.
 const fn is_control(byte: u8) -> bool {
     byte != b'\t' && byte.is_ascii_control()
 }

@@ -1,13 +1,13 @@
-//! Who a request is from, and how it was made, where trusted proxies stand before this one.
+//! Determines the client address, scheme, host and port of a request behind trusted proxies.
 //!
 //! ```text
 //!   client 203.0.113.9 ── https ── proxy 10.0.0.1 ── http ── proxy 10.0.0.2 ── http ── here
 //!                       X-Forwarded-For: (forged), 203.0.113.9, 10.0.0.1         peer: 10.0.0.2
 //! ```
 //!
-//! Each proxy appends who it was asked by, so the list is true from its right end on, as far as
-//! those who wrote it are trusted. The client is the first address from there that is not trusted.
-//! Where there is no such list, `Forwarded` says the same in other words.
+//! Each proxy appends the address of its peer, so the list is reliable from the right for as long
+//! as trusted proxies wrote it. The client is the rightmost untrusted address. If there is no
+//! `X-Forwarded-For`, `Forwarded` is used in the same way.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -17,12 +17,12 @@ use super::field_name::Role;
 use super::forwarded::{self, Element};
 use super::message::{Field, RequestHead};
 
-/// How a request was made.
+/// The URI scheme of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scheme {
-    /// In the clear.
+    /// Plaintext.
     Http,
-    /// By TLS.
+    /// TLS.
     Https,
 }
 
@@ -35,7 +35,7 @@ impl Scheme {
         }
     }
 
-    /// The port that addresses leave out.
+    /// The port that is implied when a URI has none.
     pub fn default_port(self) -> u16 {
         match self {
             Self::Http => 80,
@@ -43,7 +43,7 @@ impl Scheme {
         }
     }
 
-    /// Some proxies name WebSockets by schemes of their own; to an application those are these two.
+    /// Also accepts `ws` and `wss`, which some proxies send for WebSocket requests.
     fn parse(text: &str) -> Option<Self> {
         let is = |known: &str| text.eq_ignore_ascii_case(known);
         if is("https") || is("wss") {
@@ -56,37 +56,37 @@ impl Scheme {
     }
 }
 
-/// What a request's connection says by itself.
+/// The properties of the connection that a request arrived on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Connection {
-    /// Who it is from; where it began with a PROXY header, who that names.
+    /// The peer address, or the source address of the PROXY protocol header if there was one.
     pub peer: IpAddr,
-    /// How it came.
+    /// The scheme of the connection.
     pub scheme: Scheme,
-    /// The port that it came to.
+    /// The destination port.
     pub port: u16,
 }
 
 /// Where a request comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Origin<'b> {
-    /// The connection that it came by.
+    /// The connection that the request arrived on.
     pub connection: Connection,
-    /// Whether the peer is believed about what lies before it.
+    /// Whether the peer's forwarding headers are trusted.
     pub trusted: bool,
-    /// The client.
+    /// The client address.
     pub client: IpAddr,
-    /// How the client asked.
+    /// The scheme that the client used.
     pub scheme: Scheme,
-    /// The host that the client asked for, where a trusted peer names it by `X-Forwarded-Host`.
+    /// The host that the client requested, if a trusted peer reports it in a forwarding header.
     pub host: Option<&'b str>,
-    /// The port that the client asked.
+    /// The port that the client connected to.
     pub port: u16,
 }
 
 impl<'b> Origin<'b> {
-    /// Reads where `head` comes from. Unless the peer is in `trusted`, that is the connection
-    /// alone.
+    /// Determines the origin of `head`. Forwarding headers are ignored unless the peer is in
+    /// `trusted`.
     pub fn new(connection: Connection, head: &RequestHead<'b>, trusted: &[IpNet]) -> Self {
         let peer = connection.peer.to_canonical();
         let connection = Connection { peer, ..connection };
@@ -95,7 +95,8 @@ impl<'b> Origin<'b> {
         if !contains(trusted, peer) {
             return direct;
         }
-        // Never both: a proxy that writes the one may let through what a client wrote into the other.
+        // Never combine the two headers: a proxy that sets one may pass the other on from the
+        // client.
         let listed = from_right(head.fields, Role::ForwardedFor).next().is_some();
         let (client, place, told) = match listed {
             true => walk(peer, head.fields, trusted),
@@ -105,7 +106,8 @@ impl<'b> Origin<'b> {
         let scheme = told.scheme.or_else(|| named(Role::ForwardedProto)).and_then(Scheme::parse);
         let host = told.host.or_else(|| named(Role::ForwardedHost)).filter(|host| is_host(host));
         let port = named(Role::ForwardedPort).and_then(|port| port.parse().ok());
-        // Many name the scheme but not the port. The one of this connection is then another one.
+        // Many proxies report the scheme but not the port. This connection's port would then be
+        // wrong.
         let implied = scheme.map(|scheme| {
             port_of(host.unwrap_or(head.host)).unwrap_or_else(|| scheme.default_port())
         });
@@ -165,14 +167,14 @@ pub(super) fn forwarded_hosts<'b>(fields: &[Field<'b>]) -> impl Iterator<Item = 
     from_right(fields, Role::ForwardedHost).chain(forwarded)
 }
 
-/// The client, its place in the lists, counted from the right, and what stands beside it.
+/// The client address, its index from the right in the lists, and its `Forwarded` element.
 type Found<'b> = (IpAddr, usize, Element<'b>);
 
-/// Finds it in `X-Forwarded-For`.
+/// Finds the client in `X-Forwarded-For`.
 fn walk<'b>(peer: IpAddr, fields: &[Field<'b>], trusted: &[IpNet]) -> Found<'b> {
     let mut last = (peer, 0, Element::default());
     for (place, element) in from_right(fields, Role::ForwardedFor).enumerate() {
-        // What stands to the left of garbage was written by whoever wrote the garbage.
+        // Nothing to the left of an invalid element can be trusted.
         let Some(address) = parse_address(element) else { break };
         last = (address, place, Element::default());
         if !contains(trusted, address) {
@@ -182,7 +184,7 @@ fn walk<'b>(peer: IpAddr, fields: &[Field<'b>], trusted: &[IpNet]) -> Found<'b> 
     last
 }
 
-/// Finds it in `Forwarded`.
+/// Finds the client in `Forwarded`.
 fn walk_forwarded<'b>(peer: IpAddr, fields: &[Field<'b>], trusted: &[IpNet]) -> Found<'b> {
     let mut last = (peer, 0, Element::default());
     for element in forwarded::from_right(fields).map_while(|element| element) {
@@ -195,8 +197,7 @@ fn walk_forwarded<'b>(peer: IpAddr, fields: &[Field<'b>], trusted: &[IpNet]) -> 
     last
 }
 
-/// The elements of all fields of that role as one list, from its right end. Empty ones do not
-/// count.
+/// The non-empty list elements of all fields with `role`, from right to left.
 fn from_right<'b>(fields: &[Field<'b>], role: Role) -> impl Iterator<Item = &'b str> {
     let fields = fields.iter().rev().filter(move |field| Role::of(field.name) == role);
     fields
@@ -206,13 +207,13 @@ fn from_right<'b>(fields: &[Field<'b>], role: Role) -> impl Iterator<Item = &'b 
         .filter(|element| !element.is_empty())
 }
 
-/// What the proxy that named the client says of it. Proxies that append do so to all their lists,
-/// so the client's place is the same in each; those that overwrite leave one element.
+/// The element written by the proxy that reported the client. Proxies that append do so to all
+/// lists, so the index is the same in each. Proxies that overwrite leave a single element.
 fn nth_from_right<'b>(fields: &[Field<'b>], role: Role, place: usize) -> Option<&'b str> {
     from_right(fields, role).take(place + 1).last()
 }
 
-/// An address with or without port, brackets and zone.
+/// Parses an address with optional port, brackets and zone.
 fn parse_address(text: &str) -> Option<IpAddr> {
     let address = if let Some(rest) = text.strip_prefix('[') {
         let (address, port) = rest.split_once(']')?;
@@ -234,7 +235,7 @@ fn parse_address(text: &str) -> Option<IpAddr> {
     Some(address.to_canonical())
 }
 
-/// A number, or a name that hides one (RFC 7239, section 6).
+/// Whether `text` is a port number or an obfuscated port (RFC 7239, section 6).
 fn is_port(text: &str) -> bool {
     let is_name = |name: &str| {
         !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-".contains(&b))
@@ -246,7 +247,7 @@ fn contains(networks: &[IpNet], address: IpAddr) -> bool {
     networks.iter().any(|network| network.contains(&address))
 }
 
-/// Whether `text` can be a host with or without port. It goes into redirects, logs and pages.
+/// Whether `text` is safe as a host with optional port. It is used in redirects, logs and pages.
 fn is_host(text: &str) -> bool {
     text.len() <= 255 && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._~:[]".contains(&b))
 }
@@ -336,7 +337,7 @@ mod tests {
         ] {
             assert_eq!(client(text), address, "{text}");
         }
-        // A mapped address is trusted as the one that it stands for.
+        // An IPv4-mapped address is trusted like the IPv4 address.
         assert_eq!(client("203.0.113.9, ::ffff:10.0.0.2"), "203.0.113.9");
         assert!(origin("::ffff:10.0.0.1", &[]).trusted);
     }
@@ -392,7 +393,7 @@ mod tests {
         };
         assert_eq!(scheme("203.0.113.9, 10.0.0.2", "https, http"), Scheme::Https);
         assert_eq!(scheme("203.0.113.9, 10.0.0.2", "https"), Scheme::Https);
-        // Here the client itself wrote the left one.
+        // Here the client wrote the left element.
         assert_eq!(scheme("10.9.9.9, 203.0.113.9", "https, http"), Scheme::Http);
         assert_eq!(scheme("203.0.113.9", "wss"), Scheme::Https);
         assert_eq!(scheme("203.0.113.9", "gopher"), Scheme::Http);

@@ -1,5 +1,4 @@
-//! Content codings of answers: which one a client takes, whether an answer may be coded, what that
-//! changes in its head, and the coding itself.
+//! Response compression: encoding negotiation, eligibility, header changes and the encoders.
 //!
 //! ```text
 //!   request ─ accepted, cross_site ─▶ coding ─┐
@@ -7,8 +6,8 @@
 //!                                                   └─ encoder ─▶ its body
 //! ```
 //!
-//! A coding must never make an answer wrong. So whatever speaks against it wins, and the client gets
-//! what the backend has sent.
+//! Compression must never make a response incorrect. If any check rules it out, the client receives
+//! the body as the backend sent it.
 
 mod accepted;
 mod change;
@@ -30,7 +29,7 @@ use super::field_name::same;
 use super::head::elements;
 use super::message::{Field, ResponseHead};
 
-/// A content coding.
+/// A content encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Coding {
     /// RFC 1952
@@ -42,10 +41,10 @@ pub enum Coding {
 }
 
 impl Coding {
-    /// All of them; those that are smaller for the same work come first.
+    /// All encodings, ordered by compression ratio at equal CPU cost, best first.
     pub const ALL: [Self; 3] = [Self::Zstd, Self::Brotli, Self::Gzip];
 
-    /// As `Accept-Encoding` and `Content-Encoding` have it.
+    /// The name used in `Accept-Encoding` and `Content-Encoding`.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Gzip => "gzip",
@@ -61,14 +60,14 @@ impl fmt::Display for Coding {
     }
 }
 
-/// Which answers are coded, and how.
+/// Which responses are compressed, and how.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CompressionPlan {
-    /// At least one. Of those that a client likes alike, the first is taken.
+    /// The enabled encodings; never empty. The order breaks ties in the client's preference.
     pub codings: Vec<Coding>,
-    /// Shorter answers are left as they are, where their length is known before.
+    /// Responses with a known length below this many bytes are not compressed.
     pub min_size: u64,
-    /// What is worth it.
+    /// The media types to compress.
     pub types: Types,
 }
 
@@ -79,8 +78,8 @@ impl Default for CompressionPlan {
 }
 
 impl CompressionPlan {
-    /// The coding in which the client of a request with these `fields`, for `host`, would get an
-    /// answer. `None`: it gets every answer as it is.
+    /// Selects the encoding for a request to `host` with these `fields`. Returns `None` if the
+    /// response must not be compressed.
     pub fn coding_for(&self, fields: &[Field<'_>], host: &str) -> Option<Coding> {
         let mut accepted = Accepted::default();
         let (mut has_cookies, mut transforms) = (false, true);
@@ -97,9 +96,9 @@ impl CompressionPlan {
         (!has_cookies || !cross_site::is_cross_site(fields, host)).then_some(coding)
     }
 
-    /// What becomes of an answer to a request for which [`CompressionPlan::coding_for`] has found
-    /// `coding`. `None`: nothing. `known` has the tags of the request's `If-None-Match`,
-    /// which are looked at for a 304 alone.
+    /// The header changes for a response, if any. `coding` is the result of
+    /// [`CompressionPlan::coding_for`]. `known` returns the request's `If-None-Match` tags and is
+    /// only called for a 304.
     pub fn change(
         &self,
         head: &ResponseHead<'_>,
@@ -113,14 +112,14 @@ impl CompressionPlan {
             return Some(change);
         }
         let eligible = eligible::is_eligible(self, head);
-        // Many backends that compress by themselves leave it to others to tell caches of it.
+        // Many backends that compress their own responses omit `Vary`, which caches need.
         let varies = || eligible::is_coded(head.fields);
         let coding = coding.filter(|_| eligible && !eligible::is_of_another(head));
         (eligible || varies()).then(|| Change::of(head.fields, coding))
     }
 }
 
-/// Whether `Cache-Control` says that the content is to stay as it is.
+/// Whether `Cache-Control` contains `no-transform`.
 fn forbids_transforming(cache_control: &[u8]) -> bool {
     elements(cache_control).any(|directive| directive.eq_ignore_ascii_case(b"no-transform"))
 }

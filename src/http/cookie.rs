@@ -1,30 +1,29 @@
-//! Cookies in a head: those that a client sends, and the one that this proxy sets (RFC 6265, and its
-//! successor for `SameSite`).
+//! Parses `Cookie` and writes `Set-Cookie` headers (RFC 6265, and RFC 6265bis for `SameSite`).
 //!
-//! Servers disagree about what is not quite a cookie. Here everything between two semicolons is one,
-//! whatever is in it; it is passed on as it was written, or not at all.
+//! Servers disagree about malformed cookies. This module treats any text between semicolons as one
+//! cookie, and either forwards it unchanged or removes it.
 
 use super::encode;
 use super::head::elements;
 use super::message::Field;
 use super::sink::FieldSink;
 
-/// Tells cookies apart by their names.
+/// Selects cookies by name.
 pub type CookieFilter<'a> = &'a dyn Fn(&[u8]) -> bool;
 
-/// Whether a field holds cookies of the client.
+/// Whether `field` is a `Cookie` header.
 pub fn is_cookies(field: &Field<'_>) -> bool {
     field.name.eq_ignore_ascii_case("cookie")
 }
 
-/// The names and values of all cookies, in their order. A name may come twice: a client sends
-/// whatever it has for the path and its host.
+/// The names and values of all cookies, in order. A name can repeat, because a client sends every
+/// cookie that matches the host and path.
 pub fn cookies<'b>(fields: &'b [Field<'b>]) -> impl Iterator<Item = (&'b [u8], &'b [u8])> {
     let values = fields.iter().filter(|field| is_cookies(field)).map(|field| field.value);
     values.flat_map(|value| value.split(|byte| *byte == b';')).filter_map(parts)
 }
 
-/// Name and value of one, without white space and the quotes around the value.
+/// Splits a cookie into name and value, trimming whitespace and quotes around the value.
 fn parts(cookie: &[u8]) -> Option<(&[u8], &[u8])> {
     let at = cookie.iter().position(|byte| *byte == b'=')?;
     let (name, value) = (cookie[..at].trim_ascii(), cookie[at + 1..].trim_ascii());
@@ -32,8 +31,8 @@ fn parts(cookie: &[u8]) -> Option<(&[u8], &[u8])> {
     Some((name, quoted.unwrap_or(value)))
 }
 
-/// Writes a field of cookies without those that are `hidden`, by their names; nothing where no other
-/// is left.
+/// Writes a `Cookie` header without the cookies whose names are `hidden`. Writes nothing if no
+/// cookies remain.
 pub fn write_others(out: &mut impl FieldSink, field: &Field<'_>, hidden: impl Fn(&[u8]) -> bool) {
     out.add_if(field.name, |out| {
         let start = out.len();
@@ -49,34 +48,34 @@ pub fn write_others(out: &mut impl FieldSink, field: &Field<'_>, hidden: impl Fn
     });
 }
 
-/// Which requests bring a cookie when another site has caused them.
+/// Which cross-site requests include a cookie.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SameSite {
-    /// None.
+    /// No cross-site requests.
     Strict,
-    /// Links that are followed.
+    /// Top-level navigations, such as following a link.
     #[default]
     Lax,
-    /// All. Clients take this for a secure cookie only.
+    /// All requests. Clients accept this only for secure cookies.
     None,
 }
 
-/// How a client is to keep a cookie, and whom to send it to.
+/// The attributes of a `Set-Cookie` header.
 #[derive(Clone, Copy, Debug)]
 pub struct Attributes<'a> {
-    /// For requests to this path and below.
+    /// The cookie is sent for this path and paths below it.
     pub path: &'a str,
-    /// Also to hosts below this one; `None`: to the very host that sets it.
+    /// The cookie is sent to this domain and its subdomains. `None` makes it host-only.
     pub domain: Option<&'a str>,
-    /// For so many seconds; `None`: as long as the client runs.
+    /// The lifetime in seconds. `None` makes it a session cookie.
     pub max_age: Option<u64>,
-    /// Over TLS alone.
+    /// Whether the cookie is only sent over TLS.
     pub secure: bool,
-    /// When another site has caused the request.
+    /// The policy for cross-site requests.
     pub same_site: SameSite,
 }
 
-/// Writes the field that sets a cookie, which no script can read; `value` writes its value.
+/// Writes a `Set-Cookie` header for an `HttpOnly` cookie. `value` writes the cookie value.
 pub fn write_set_cookie(
     out: &mut impl FieldSink,
     name: &str,
@@ -110,13 +109,13 @@ fn write_attributes(out: &mut Vec<u8>, attributes: &Attributes<'_>) {
         (SameSite::Strict, _) => b"; SameSite=Strict",
         (SameSite::Lax, _) => b"; SameSite=Lax",
         (SameSite::None, true) => b"; SameSite=None",
-        // The whole cookie would be refused.
+        // Clients reject a cookie that has `SameSite=None` without `Secure`.
         (SameSite::None, false) => b"",
     });
 }
 
-/// Whether an answer with these fields is stored by its client at most (RFC 9111, section 5.2.2). That
-/// it sets a cookie keeps no cache from storing it for all.
+/// Whether `Cache-Control` forbids shared caches to store the response (RFC 9111, section 5.2.2).
+/// `Set-Cookie` alone does not.
 pub fn is_private(fields: &[Field<'_>]) -> bool {
     let controls = fields.iter().filter(|field| field.name.eq_ignore_ascii_case("cache-control"));
     controls.flat_map(|field| elements(field.value)).any(|directive| {

@@ -1,4 +1,4 @@
-//! What a user's configuration changes in the fields of a head: `set`, `add` and `remove`.
+//! Configured header edits: `set`, `add` and `remove`.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -7,28 +7,28 @@ use super::encode;
 use super::field_name::{Role, fold_alias, folded, is_alias, is_token, same};
 use super::sink::FieldSink;
 
-/// Writes the value of the edit with that place: those of `set` come first, then those of `add`.
+/// Writes the value of the edit at an index. The `set` edits come first, then the `add` edits.
 pub type Values<'a> = &'a dyn Fn(&mut Vec<u8>, usize);
 
 /// How a field is changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EditKind {
-    /// It stands once, with this value, whatever came in.
+    /// Replaces all incoming fields of this name with a single value.
     Set,
-    /// It stands beside those that came in.
+    /// Adds a field and keeps the incoming fields.
     Add,
-    /// It is taken out.
+    /// Removes the field.
     Remove,
 }
 
 /// Why a name cannot be edited.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EditError {
-    /// No field can be named so.
+    /// The name is not a valid header name.
     NotAName(String),
-    /// It speaks of one connection, or of where the body ends.
+    /// The header is hop-by-hop or determines message framing.
     ConnectionSpecific(String),
-    /// A request has exactly one.
+    /// `Host` can only be set, because a request must have exactly one.
     Host(EditKind),
     /// The same field is set or removed a second time.
     Twice(String),
@@ -60,16 +60,16 @@ impl fmt::Display for EditError {
 
 impl std::error::Error for EditError {}
 
-/// The edits of one route, compiled. Without any they cost one comparison per field.
+/// The compiled edits of a route. An empty set costs one comparison per field.
 #[derive(Clone, Debug, Default)]
 pub struct Edits {
-    /// The marks of all names in `replaced`: most fields need no further look.
+    /// A bit filter over the names in `replaced`, which rules out most fields without a search.
     marks: u64,
-    /// Names, folded, whose incoming fields go.
+    /// The folded names of the incoming fields to remove.
     replaced: Vec<String>,
-    /// Names to be written, in the order of their values; one that is empty is left out.
+    /// The names to write, indexed like their values. Empty names are skipped.
     written: Vec<String>,
-    /// The place of `Host` in `written`.
+    /// The index of `Host` in `written`.
     host: Option<usize>,
 }
 
@@ -82,7 +82,7 @@ impl Edits {
     ///
     /// # Errors
     ///
-    /// The first name that cannot be edited; [`check`] tells of each one by itself.
+    /// Fails at the first name that cannot be edited. Use [`check`] to validate names individually.
     pub fn new(set: &[&str], add: &[&str], remove: &[&str]) -> Result<Self, EditError> {
         let mut edits = Self::default();
         let kinds = [(EditKind::Set, set), (EditKind::Add, add), (EditKind::Remove, remove)];
@@ -107,7 +107,7 @@ impl Edits {
         Ok(edits)
     }
 
-    /// Has incoming fields of these names go as well.
+    /// Also removes incoming fields with these names.
     pub fn withhold<'n>(&mut self, names: impl IntoIterator<Item = &'n str>) {
         for name in names {
             if !self.replaces(name) {
@@ -117,25 +117,25 @@ impl Edits {
         }
     }
 
-    /// The same edits, but for the fields that `spared` names: nothing changes those.
+    /// Returns these edits without any that affect a field for which `spared` is true.
     pub fn sparing(&self, spared: impl Fn(&str) -> bool) -> Cow<'_, Self> {
         if !self.replaced.iter().chain(&self.written).any(|name| spared(name)) {
             return Cow::Borrowed(self);
         }
         let replaced: Vec<_> = self.replaced.iter().filter(|name| !spared(name)).cloned().collect();
         let marks = replaced.iter().fold(0, |marks, name| marks | mark(name));
-        // The others keep their places, by which their values are found.
+        // Keep the indexes stable, because values are looked up by index.
         let left = |name: &String| if spared(name) { String::new() } else { name.clone() };
         let written = self.written.iter().map(left).collect();
         Cow::Owned(Self { marks, replaced, written, host: self.host })
     }
 
-    /// Whether a field of that name is written.
+    /// Whether the edits write a field called `name`.
     pub fn writes(&self, name: &str) -> bool {
         self.written.iter().any(|written| same(written, name))
     }
 
-    /// Whether incoming fields of that name go.
+    /// Whether incoming fields called `name` are removed.
     #[inline]
     pub fn replaces(&self, name: &str) -> bool {
         self.marks != 0
@@ -143,8 +143,7 @@ impl Edits {
             && self.replaced.iter().any(|replaced| is_alias(replaced, name))
     }
 
-    /// Writes the fields of `set` and `add`, except for `Host`. One whose value comes out empty is
-    /// left out.
+    /// Writes the `set` and `add` fields, except `Host`. Fields with an empty value are omitted.
     pub fn write(&self, out: &mut impl FieldSink, values: Values<'_>) {
         for (place, name) in self.written.iter().enumerate() {
             if self.host != Some(place) && !name.is_empty() {
@@ -153,24 +152,24 @@ impl Edits {
         }
     }
 
-    /// Writes `Host` if it is set, and tells whether it did.
+    /// Writes `Host` if an edit sets it. Returns whether it was written.
     pub fn write_host(&self, out: &mut impl FieldSink, values: Values<'_>) -> bool {
         self.host.is_some_and(|place| write_one(out, "Host", place, values))
     }
 }
 
-/// Whether `name` can be edited so.
+/// Checks that an edit of this `kind` is allowed for `name`.
 ///
 /// # Errors
 ///
-/// Why not.
+/// The name is invalid or reserved.
 pub fn check(kind: EditKind, name: &str) -> Result<(), EditError> {
     let role = Role::of(name);
     if !is_token(name) {
         Err(EditError::NotAName(name.to_owned()))
     } else if role == Role::Host && kind != EditKind::Set {
         Err(EditError::Host(kind))
-    // `Proxy` never passes, and many remove it out of habit.
+    // `Proxy` is never forwarded, but many configurations remove it out of habit.
     } else if role.is_connection_specific() && !same(name, "proxy") {
         Err(EditError::ConnectionSpecific(name.to_owned()))
     } else {
@@ -188,7 +187,7 @@ fn write_one(out: &mut impl FieldSink, name: &str, place: usize, values: Values<
     })
 }
 
-/// One of 64 bits, by length, first and last letter.
+/// Hashes the length and the first and last characters of `name` to one of 64 bits.
 fn mark(name: &str) -> u64 {
     let bytes = name.as_bytes();
     let ends = bytes.first().zip(bytes.last());

@@ -1,11 +1,11 @@
-//! How numbers, addresses and text of others are written into a head.
+//! Encodes numbers, addresses and untrusted text for headers and generated bodies.
 
 use std::io::Write;
 use std::net::IpAddr;
 
 use super::field_name::is_token;
 
-/// One field.
+/// Writes an HTTP/1 header line.
 pub fn field(out: &mut Vec<u8>, name: &str, value: &[u8]) {
     out.extend_from_slice(name.as_bytes());
     out.extend_from_slice(b": ");
@@ -22,12 +22,12 @@ pub fn target(out: &mut Vec<u8>, path: &str, query: Option<&str>) {
     }
 }
 
-/// `number` in decimal.
+/// Writes `number` in decimal.
 pub fn number(out: &mut Vec<u8>, number: u64) {
     out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
 }
 
-/// The digits of each byte and the dot behind them, and how many that are.
+/// For each octet, its decimal digits followed by a dot, and their total length.
 static OCTETS: [([u8; 4], usize); 256] = {
     let (mut octets, mut byte) = ([([0; 4], 0); 256], 0);
     while byte < 256 {
@@ -43,10 +43,10 @@ static OCTETS: [([u8; 4], usize); 256] = {
     octets
 };
 
-/// An address, bare: `2001:db8::1`.
+/// Writes an address without brackets: `2001:db8::1`.
 pub fn address(out: &mut Vec<u8>, address: IpAddr) {
     match address {
-        // Many times as quick as the formatter, and most addresses are such.
+        // Much faster than the formatter, and most addresses are IPv4.
         IpAddr::V4(address) => {
             let (mut text, mut length) = ([0; 16], 0);
             for byte in address.octets() {
@@ -61,7 +61,7 @@ pub fn address(out: &mut Vec<u8>, address: IpAddr) {
     }
 }
 
-/// An address as `Forwarded` wants it (RFC 7239, section 6): `192.0.2.1`, `"[2001:db8::1]"`.
+/// Writes an address for `Forwarded` (RFC 7239, section 6): `192.0.2.1`, `"[2001:db8::1]"`.
 pub fn node(out: &mut Vec<u8>, node: IpAddr) {
     if node.is_ipv4() {
         return address(out, node);
@@ -71,7 +71,7 @@ pub fn node(out: &mut Vec<u8>, node: IpAddr) {
     out.extend_from_slice(b"]\"");
 }
 
-/// A value of a parameter: as it is where it is a token, in quotes otherwise.
+/// Writes a parameter value, quoted unless it is a token.
 pub fn token_or_quoted(out: &mut Vec<u8>, text: &str) {
     if is_token(text) {
         out.extend_from_slice(text.as_bytes());
@@ -80,7 +80,7 @@ pub fn token_or_quoted(out: &mut Vec<u8>, text: &str) {
     }
 }
 
-/// A string in quotes, printable ASCII alone, as structured fields have it (RFC 9651).
+/// Writes a structured field string (RFC 9651). Anything but printable ASCII becomes `?`.
 pub fn quoted(out: &mut Vec<u8>, text: &str) {
     out.push(b'"');
     for sign in text.chars() {
@@ -93,14 +93,14 @@ pub fn quoted(out: &mut Vec<u8>, text: &str) {
     out.push(b'"');
 }
 
-/// Makes spaces of the control characters behind `start`, so that no value ends its line.
+/// Replaces control characters from `start` onward with spaces, to prevent header injection.
 pub fn clean(out: &mut [u8], start: usize) {
     for byte in out.iter_mut().skip(start).filter(|byte| byte.is_ascii_control()) {
         *byte = b' ';
     }
 }
 
-/// A reference in a URI: what may not stand in one is written by its code, `%` stays.
+/// Writes a URI reference, percent-encoding disallowed bytes. `%` is left unchanged.
 pub fn uri(out: &mut Vec<u8>, text: &[u8]) {
     for byte in text {
         if byte.is_ascii_graphic() && !b"\"<>\\^`{|}".contains(byte) {
@@ -111,7 +111,7 @@ pub fn uri(out: &mut Vec<u8>, text: &[u8]) {
     }
 }
 
-/// Text between tags or within an attribute of HTML.
+/// Escapes text for HTML content or an attribute value.
 pub fn html(out: &mut Vec<u8>, text: &str) {
     for byte in text.bytes() {
         match byte {
@@ -125,7 +125,7 @@ pub fn html(out: &mut Vec<u8>, text: &str) {
     }
 }
 
-/// Text within a string of JSON.
+/// Escapes text for a JSON string.
 pub fn json(out: &mut Vec<u8>, text: &str) {
     for byte in text.bytes() {
         match byte {

@@ -1,22 +1,22 @@
-//! What can be wrong with the head of a message.
+//! Errors in the start line or headers of a message.
 
 use std::fmt;
 
 macro_rules! head_errors {
     ($($(#[$doc:meta])* $name:ident = $status:literal, $label:literal, $text:literal;)*) => {
-        /// Why a head is refused. After any of these nobody knows where the next message begins:
-        /// the connection it came on is closed.
+        /// Why a message head is rejected. The start of the next message is then unknown, so the
+        /// connection is closed.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum HeadError {
             $($(#[$doc])* $name,)*
         }
 
         impl HeadError {
-            /// All of them.
+            /// All variants.
             pub const ALL: &[Self] = &[$(Self::$name,)*];
 
-            /// The status to answer a request with. A client whose backend answered like this gets
-            /// a 502, whatever it says here.
+            /// The response status for an invalid request. An invalid backend response always
+            /// results in a 502 instead.
             pub const fn status(self) -> u16 {
                 match self {
                     $(Self::$name => $status,)*
@@ -42,53 +42,53 @@ macro_rules! head_errors {
 }
 
 head_errors! {
-    /// Also what a client of another protocol gets.
+    /// The method is invalid. Clients that speak another protocol also get this error.
     Method = 400, "bad_method", "the method is not a token";
-    /// It needs a tunnel.
+    /// CONNECT requires a tunnel, which is not supported.
     Connect = 405, "connect_not_allowed", "CONNECT is not supported";
-    /// Of an extended CONNECT.
+    /// An extended CONNECT names an unsupported protocol.
     Protocol = 501, "protocol_not_supported", "extended CONNECT supports only websocket";
-    /// White space, control bytes, a fragment, bytes that are no UTF-8, or no form that is known.
+    /// The target has whitespace, control bytes, a fragment, invalid UTF-8 or an unknown form.
     Target = 400, "bad_target", "the request target is malformed";
     /// Longer than [`HeadLimits::target`](super::head::HeadLimits::target).
     TargetTooLong = 414, "target_too_long", "the request target is too long";
-    /// Something else than `HTTP/1.0` or `HTTP/1.1` where the version should be.
+    /// The HTTP version is malformed.
     Version = 400, "bad_version", "the protocol version is malformed";
-    /// A version of HTTP that is spoken in another way, or not at all.
+    /// The HTTP version is neither 1.0 nor 1.1.
     VersionNotSupported = 505, "version_not_supported", "only HTTP/1.0 and HTTP/1.1 are supported";
-    /// Of an answer.
+    /// The status line of a response is malformed.
     Status = 400, "bad_status", "the status line is malformed";
-    /// A bare CR or LF, or something behind the version.
+    /// A line has a bare CR or LF, or text follows the version.
     LineEnd = 400, "bad_line_end", "a line does not end with CR LF";
-    /// White space before the colon, a folded line, or none at all.
+    /// A header line is folded, has whitespace before the colon, or has no colon.
     FieldName = 400, "bad_field_name", "a header line does not begin with a name and a colon";
-    /// A control byte.
+    /// A header value contains a control byte.
     FieldValue = 400, "bad_field_value", "a header value has a control character";
-    /// More than [`MAX_FIELDS`](super::message::MAX_FIELDS), without those that proxies add.
+    /// More than [`MAX_FIELDS`](super::message::MAX_FIELDS), excluding fields that proxies add.
     TooManyFields = 431, "too_many_fields", "there are more than 100 header fields";
     /// Longer than [`HeadLimits::head`](super::head::HeadLimits::head).
     HeadTooLarge = 431, "head_too_large", "the header section is too large";
-    /// Of HTTP/1.1.
+    /// An HTTP/1.1 request has no `Host` header.
     HostMissing = 400, "host_missing", "there is no Host header";
-    /// Even if they agree.
+    /// `Host` is repeated, even with identical values.
     HostRepeated = 400, "host_repeated", "there is more than one Host header";
-    /// Not a host with or without a port.
+    /// `Host` is not a host with an optional port.
     Host = 400, "bad_host", "the Host header is not a host name or address";
-    /// Of a target in absolute form.
+    /// `Host` differs from the host of an absolute-form target.
     HostMismatch = 400, "host_mismatch", "Host and the request target name different hosts";
-    /// Of HTTP/1.1. Whether its body follows is the client's secret.
+    /// An HTTP/1.1 request has an unknown expectation, so it is unclear whether a body follows.
     Expectation = 417, "unknown_expectation", "Expect has a value other than 100-continue";
-    /// Not one plain number below 2^63.
+    /// `Content-Length` is not a single decimal number below 2^63.
     ContentLength = 400, "bad_content_length", "Content-Length is not a number";
-    /// Even if they agree.
+    /// `Content-Length` is repeated, even with identical values.
     ContentLengthRepeated = 400, "content_length_repeated", "there is more than one Content-Length";
-    /// Content-Length and Transfer-Encoding.
+    /// Both `Content-Length` and `Transfer-Encoding` are present.
     LengthAndCoding = 400, "length_and_coding", "both Content-Length and Transfer-Encoding are set";
-    /// The body has no end that can be known.
+    /// The end of the body cannot be determined from `Transfer-Encoding`.
     TransferEncoding = 400, "bad_transfer_encoding", "Transfer-Encoding is not chunked";
-    /// It would end with its last chunk, but there is more to decode.
+    /// The body is chunked but also has another transfer coding.
     CodingNotSupported = 501, "coding_not_supported", "only the chunked transfer coding is supported";
-    /// The version has none.
+    /// An HTTP/1.0 message has `Transfer-Encoding`.
     CodingInHttp10 = 400, "coding_in_http10", "HTTP/1.0 does not allow Transfer-Encoding";
 }
 

@@ -1,4 +1,4 @@
-//! Users' own error pages, with places that are filled in.
+//! Custom error pages with placeholders.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,18 +6,17 @@ use std::sync::Arc;
 use super::accept::{Accept, Format};
 use super::encode;
 
-/// Pages by the status of the answers that they are for; of several for one status, the client's
-/// `Accept` has the choice.
+/// Error pages by status. If a status has several pages, the client's `Accept` selects one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ErrorPages(BTreeMap<u16, Vec<Arc<ErrorPage>>>);
 
 impl ErrorPages {
-    /// Has answers with `status` look like one of `pages` from now on.
+    /// Sets the pages for responses with `status`.
     pub fn set(&mut self, status: u16, pages: Vec<Arc<ErrorPage>>) {
         self.0.insert(status, pages);
     }
 
-    /// The page that a client is shown; `None`: the answer's own few words will do better.
+    /// Selects the page for a client. Returns `None` if the built-in body should be used.
     pub fn choose(&self, status: u16, accept: Accept) -> Option<&ErrorPage> {
         let pages = self.0.get(&status)?;
         let of = |format| pages.iter().find(|page| page.format == format);
@@ -25,10 +24,10 @@ impl ErrorPages {
     }
 }
 
-/// A page that stands for the body of this proxy's answers.
+/// A page that replaces the body of a local response.
 ///
-/// `{status}`, `{reason}` and `{request_id}` in it are filled in. All other braces are the page's
-/// own, as styles and scripts have them.
+/// `{status}`, `{reason}` and `{request_id}` are substituted. Other braces are left unchanged,
+/// because styles and scripts use them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ErrorPage {
     format: Format,
@@ -44,7 +43,7 @@ enum Part {
 }
 
 impl ErrorPage {
-    /// Reads a page of that form.
+    /// Parses a page in the given format.
     pub fn new(format: Format, text: &str) -> Self {
         let places = [
             ("{status}", Part::Status),
@@ -65,17 +64,17 @@ impl ErrorPage {
         Self { format, parts }
     }
 
-    /// Its form.
+    /// The format of the page.
     pub fn format(&self) -> Format {
         self.format
     }
 
-    /// Writes the page, filled in.
+    /// Writes the page with its placeholders substituted.
     pub fn write(&self, out: &mut Vec<u8>, status: u16, reason: &str, request_id: &str) {
         let escape = |out: &mut Vec<u8>, text: &str| match self.format {
             Format::Html => encode::html(out, text),
             Format::Json => encode::json(out, text),
-            // In plain text nothing has a meaning.
+            // Plain text needs no escaping.
             Format::Text => out.extend_from_slice(text.as_bytes()),
         };
         for part in &self.parts {

@@ -1,14 +1,14 @@
-//! Names of header fields: which of them a proxy treats in a way of its own, and when two are one.
+//! Classifies and compares header names.
 //!
-//! Case does not count, and `_` counts as `-`. Backends that hand fields on as variables (CGI,
-//! WSGI, PHP) take `X_Forwarded_For` for `X-Forwarded-For`, so a client could forge the one by the
-//! other. PHP and lighttpd also convert other punctuation, so [`is_alias`] matches `X.Forwarded.For`
-//! as well. Such a spelling is removed wherever the real header is, and is never read in its place.
+//! Comparisons ignore case and treat `_` as `-`. Backends that map headers to variables (CGI, WSGI,
+//! PHP) read `X_Forwarded_For` as `X-Forwarded-For`, which would let a client forge it. PHP and
+//! lighttpd also convert other punctuation, so [`is_alias`] matches `X.Forwarded.For` as well. Such
+//! a spelling is removed wherever the real header is, and is never read in its place.
 
-/// What a field is to a proxy.
+/// How the proxy treats a header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// For the other side, as it is.
+    /// An end-to-end header, forwarded unchanged.
     EndToEnd,
     /// `Connection`
     Connection,
@@ -18,13 +18,13 @@ pub enum Role {
     TransferEncoding,
     /// `TE`
     Te,
-    /// `Trailer`, which is true only of a chunked body.
+    /// `Trailer`, which only applies to a chunked body.
     Trailer,
     /// `Upgrade`
     Upgrade,
     /// `Expect`
     Expect,
-    /// Others that are for the next hop alone, and never pass.
+    /// Any other hop-by-hop header.
     HopByHop,
     /// `Host`
     Host,
@@ -38,7 +38,7 @@ pub enum Role {
     ForwardedHost,
     /// `X-Forwarded-Port`
     ForwardedPort,
-    /// Any other `X-Forwarded-…`; applications believe `-Ssl`, `-Prefix`, `-Scheme` and more.
+    /// Any other `X-Forwarded-*` header. Applications trust `-Ssl`, `-Prefix`, `-Scheme` and more.
     ForwardedOther,
     /// `Forwarded`
     Forwarded,
@@ -58,7 +58,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// Whether the field tells of the client before a proxy, which not everybody may do.
+    /// Whether the field describes the original client, so that only trusted peers may send it.
     pub fn tells_of_client(self) -> bool {
         matches!(
             self,
@@ -95,7 +95,7 @@ impl Role {
             2 => &[("te", Self::Te)],
             3 => &[("via", Self::Via)],
             4 => &[("host", Self::Host), ("date", Self::Date)],
-            // Not a field at all, but CGI makes HTTP_PROXY of it, which many HTTP clients obey.
+            // Not a real header, but CGI maps it to `HTTP_PROXY`, which many HTTP clients obey.
             5 => &[("proxy", Self::HopByHop)],
             6 => &[("expect", Self::Expect)],
             7 => &[("upgrade", Self::Upgrade), ("trailer", Self::Trailer)],
@@ -115,14 +115,13 @@ impl Role {
                 ("transfer-encoding", Self::TransferEncoding),
                 ("client-cert-chain", Self::ClientCert),
             ],
-            // Credentials for a proxy, and the demand for them: neither an application behind this
-            // one nor the clients before it are party to that.
+            // Proxy credentials and challenges concern neither backends nor downstream clients.
             18 => &[("proxy-authenticate", Self::HopByHop)],
             19 => &[("proxy-authorization", Self::HopByHop)],
             25 => &[("proxy-authentication-info", Self::HopByHop)],
             _ => &[],
         };
-        // The first letter tells most others apart.
+        // Comparing the first letter rules out most names cheaply.
         let first = name.as_bytes().first().map_or(0, |byte| fold(*byte));
         for (known, role) in candidates {
             if known.as_bytes()[0] == first && is_alias(name, known) {
@@ -135,8 +134,8 @@ impl Role {
         }
     }
 
-    /// Whether proxies add the field to a head. Such a one is not counted against the limits of a
-    /// head, or what one proxy lets pass would be too much for the next.
+    /// Whether proxies add this field. Such fields do not count toward header limits. Otherwise,
+    /// the next proxy could reject a request that this proxy accepted.
     pub fn is_of_proxies(self) -> bool {
         let others = matches!(
             self,
@@ -145,8 +144,7 @@ impl Role {
         others || self.tells_of_client()
     }
 
-    /// Whether the field speaks of one connection or of where the body ends. Those are written by
-    /// this proxy alone.
+    /// Whether the field is hop-by-hop or determines framing. Only the proxy writes such fields.
     pub fn is_connection_specific(self) -> bool {
         matches!(
             self,
@@ -162,8 +160,8 @@ impl Role {
     }
 }
 
-/// Whether a field is meant for all recipients, so that `Connection` cannot take it away: by naming
-/// them, a client would strip what a proxy before this one has added, or the request's credentials.
+/// Whether a field is kept even if `Connection` lists it. Otherwise, a client could strip
+/// credentials or headers that an earlier proxy added.
 pub fn is_for_all(name: &str) -> bool {
     const NAMES: [&str; 9] = [
         "authorization",
@@ -179,7 +177,7 @@ pub fn is_for_all(name: &str) -> bool {
     begins(name, "content-") || NAMES.iter().any(|known| is(name, known))
 }
 
-/// Whether two names are of one field.
+/// Whether two names are equal, ignoring case and treating `_` as `-`.
 pub fn same(one: &str, other: &str) -> bool {
     one.len() == other.len() && one.bytes().zip(other.bytes()).all(|(a, b)| fold(a) == fold(b))
 }
@@ -209,17 +207,17 @@ pub(super) fn fold_alias(byte: u8) -> u8 {
     TABLE[usize::from(byte)]
 }
 
-/// Whether `name` is that of the field `known`, which is folded.
+/// Whether `name` matches `known`, which must already be folded.
 pub(super) fn is(name: &str, known: &str) -> bool {
     name.len() == known.len() && begins(name, known)
 }
 
-/// `name` in the spelling that all spellings of it share.
+/// Normalizes `name` to lowercase, with `-` in place of `_`.
 pub fn folded(name: &str) -> String {
     name.bytes().map(|byte| char::from(fold(byte))).collect()
 }
 
-/// Whether `name` is a token (RFC 9110, section 5.6.2), as names of fields are.
+/// Whether `name` is a token (RFC 9110, section 5.6.2), as header names must be.
 pub fn is_token(name: &str) -> bool {
     let sign = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
     !name.is_empty() && name.bytes().all(sign)
@@ -229,7 +227,7 @@ pub(crate) fn fold(byte: u8) -> u8 {
     FOLDED[usize::from(byte)]
 }
 
-/// Every name of every head goes through here, byte by byte.
+/// A lookup table, because it is used for every byte of every header name.
 static FOLDED: [u8; 256] = {
     let mut folded = [0; 256];
     let mut byte = 0;
@@ -240,7 +238,7 @@ static FOLDED: [u8; 256] = {
     folded
 };
 
-/// Whether `name` begins with `start`, which is folded.
+/// Whether `name` starts with `start`, which must already be folded.
 pub(super) fn begins(name: &str, start: &str) -> bool {
     name.len() >= start.len() && name.bytes().zip(start.bytes()).all(|(a, b)| fold(a) == b)
 }

@@ -4,10 +4,10 @@ use proptest::test_runner::RngSeed;
 
 use super::*;
 
-/// What was sent on, how many bytes were used, and whether the body has ended.
+/// The forwarded bytes, the number of bytes consumed, and whether the body has ended.
 type Read = Result<(Vec<u8>, usize, bool), ChunkedError>;
 
-/// Reads `input` in parts of the `lengths`, over and over.
+/// Reads `input` in pieces, cycling through `lengths` for their sizes.
 fn read(input: &[u8], output: Output, lengths: &[usize]) -> Read {
     let (mut body, mut sent, mut used) = (ChunkedBody::new(output), Vec::new(), 0);
     let mut content = 0;
@@ -28,7 +28,7 @@ fn read(input: &[u8], output: Output, lengths: &[usize]) -> Read {
     unreachable!("the lengths go round")
 }
 
-/// Whole and byte by byte, which gives the same.
+/// Reads `input` both in one piece and byte by byte. The results must match.
 #[track_caller]
 fn chunks(input: &str) -> Read {
     let whole = read(input.as_bytes(), Output::Chunks, &[usize::MAX]);
@@ -82,8 +82,8 @@ fn extensions_are_dropped() {
     assert_eq!(chunks("1;a\rb\r\n"), Err(ChunkedError::LineEnd));
 }
 
-/// Some servers leave room for eight digits; the grammar has white space around extensions. What follows
-/// is read by others, so it goes no further.
+/// Some servers pad sizes to eight characters, and the grammar allows whitespace around extensions.
+/// It is not forwarded, because other parsers read the output.
 #[test]
 fn white_space_behind_a_size_is_dropped() {
     passes("5     \r\nhello\r\n0 \t\r\n\r\n", "5\r\nhello\r\n0\r\n\r\n");
@@ -185,8 +185,7 @@ fn nothing_is_taken_after_the_end_and_no_room_without_trailers() {
     assert!(size_of::<ChunkedBody>() <= 40);
 }
 
-/// A decoder that has all of a body at once and is written in another way. `None`: refused, or not
-/// whole.
+/// An independent, non-streaming reference decoder. Returns `None` for invalid or truncated input.
 fn decode(mut input: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     fn line(input: &[u8]) -> Option<(String, &[u8])> {
         let end = input.windows(2).position(|end| end == b"\r\n")?;
@@ -221,7 +220,7 @@ fn decode(mut input: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     }
 }
 
-/// Bodies as they are written, and their content.
+/// Generates encoded bodies along with their content.
 fn bodies() -> impl Strategy<Value = (Vec<u8>, Vec<u8>)> {
     let extension =
         prop_oneof![3 => Just(String::new()), 1 => "[ \t]{0,3};[ -~]{0,9}", 1 => "[ \t]{1,9}"];

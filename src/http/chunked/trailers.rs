@@ -1,12 +1,12 @@
-//! Which trailer fields may pass. A backend may take them for header fields, which were checked
-//! long before: so none that frames, routes, authorizes or describes a message (RFC 9110, section
-//! 6.5.1).
+//! Decides which trailers are forwarded. A backend may merge trailers into the headers, which were
+//! validated earlier. Fields that frame, route, authorize or describe a message are therefore
+//! dropped (RFC 9110, section 6.5.1).
 
 use super::super::field_name::{Role, fold_alias};
 use super::super::head::is_token_byte;
 use super::super::overrides::is_override;
 
-/// Names that are dropped, in lower case and in order.
+/// Names that are dropped, lowercase and sorted for binary search.
 const DROPPED: [&str; 42] = [
     "accept-encoding",
     "age",
@@ -52,7 +52,8 @@ const DROPPED: [&str; 42] = [
     "x-real-ip",
 ];
 
-/// Whether the trailer `line`, without its end, may pass; `metadata`: of gRPC. `None`: it is no field.
+/// Whether the trailer `line` (without CRLF) is forwarded, or `None` if it is malformed. `metadata`
+/// is set for gRPC.
 pub(super) fn is_forwarded(line: &[u8], metadata: bool) -> Option<bool> {
     let name = &line[..line.iter().position(|byte| *byte == b':')?];
     if name.is_empty() || !name.iter().all(|byte| is_token_byte(*byte)) {
@@ -92,7 +93,7 @@ mod tests {
         assert_eq!(passes("Digest: sha-256=x"), Some(true));
         assert_eq!(passes("grpc-status:0"), Some(true));
         assert_eq!(passes("!#$%&'*+-.^_`|~9z:"), Some(true));
-        // Backends that make variables of fields take `_` for `-`.
+        // Backends that map headers to variables treat `_` as `-`.
         for line in ["X-Forwarded-For: 192.0.2.1", "x_forwarded_for: a", "Content_Length: 3"] {
             assert_eq!(passes(line), Some(false), "{line:?}");
         }
@@ -101,7 +102,7 @@ mod tests {
         }
     }
 
-    /// An application may name its metadata as it likes, and its client reads them as such.
+    /// Applications choose metadata names freely, and gRPC clients do not treat them as headers.
     #[test]
     fn metadata_of_grpc_pass_whatever_they_are_called() {
         for line in

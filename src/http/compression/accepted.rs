@@ -1,21 +1,21 @@
-//! What `Accept-Encoding` says (RFC 9110, section 12.5.3).
+//! Parses `Accept-Encoding` (RFC 9110, section 12.5.3).
 
 use super::Coding;
 use crate::http::head::elements;
 
-/// The weights of the codings that a client names, in thousandths.
+/// The weights of the encodings that a client lists, in thousandths.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Accepted {
     gzip: Option<u16>,
     brotli: Option<u16>,
     zstd: Option<u16>,
     identity: Option<u16>,
-    /// Of `*`.
+    /// The weight of `*`.
     others: Option<u16>,
 }
 
 impl Accepted {
-    /// Takes in one more field. An element whose weight nobody can read counts as refused.
+    /// Adds one header value. An element with an invalid weight counts as not acceptable.
     pub(super) fn add(&mut self, value: &[u8]) {
         for element in elements(value) {
             let mut parts = element.split(|byte| *byte == b';').map(<[u8]>::trim_ascii);
@@ -30,17 +30,17 @@ impl Accepted {
                 _ => continue,
             };
             let own = parts.next().map_or(Some(1000), thousandths).unwrap_or(0);
-            // Of two that contradict each other, the one that is safe.
+            // If an encoding is listed twice, the lower weight is the safe choice.
             *weight = Some(weight.map_or(own, |weight| weight.min(own)));
         }
     }
 
-    /// The one of `codings` that the client likes best; `None`: it likes the answer as it is.
+    /// The client's preferred encoding among `codings`, or `None` if it prefers no compression.
     pub(super) fn best(&self, codings: &[Coding]) -> Option<Coding> {
         let mut best = None;
         for coding in codings {
             let weight = match coding {
-                // Who writes `*` is no browser, and may know none but this.
+                // A client that sends `*` is not a browser and may only support gzip.
                 Coding::Gzip => self.gzip.or(self.others),
                 Coding::Brotli => self.brotli,
                 Coding::Zstd => self.zstd,
@@ -54,7 +54,7 @@ impl Accepted {
     }
 }
 
-/// Reads `q=0.85`. `None`: it is something else.
+/// Parses a parameter such as `q=0.85`. Returns `None` if it is not a valid weight.
 fn thousandths(parameter: &[u8]) -> Option<u16> {
     let (b'q' | b'Q', value) = parameter.split_first()? else { return None };
     let value = value.trim_ascii_start().strip_prefix(b"=")?.trim_ascii_start();
@@ -72,7 +72,7 @@ fn thousandths(parameter: &[u8]) -> Option<u16> {
         b'0' => {
             let three = digits.iter().chain(b"000").take(3);
             let read = three.fold(0, |sum, digit| sum * 10 + u16::from(digit - b'0'));
-            // A weight below a thousandth is still no refusal.
+            // A nonzero weight below 0.001 still means acceptable.
             Some(if digits.iter().any(|digit| *digit != b'0') { read.max(1) } else { 0 })
         }
         _ => None,
@@ -122,7 +122,7 @@ mod tests {
             "gzip;q=0.000",
             "gzip;q=0, *",
             "*;q=0",
-            // What Chrome asks media with.
+            // Chrome sends this for media requests.
             "identity;q=1, *;q=0",
             "gzip;q=0.5, identity;q=0.8",
             "gzipped",

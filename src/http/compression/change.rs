@@ -1,38 +1,39 @@
-//! What a coding changes in the head of an answer.
+//! The changes that compression makes to response headers.
 
 use super::Coding;
 use crate::http::field_name::same;
 use crate::http::head::elements;
 use crate::http::message::{Field, Framing, ResponseHead};
 
-/// The changes to one head.
+/// The header changes for one response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// Its body's, or that of the answer to GET which HEAD stands for. `None`: this client gets the
-    /// answer as it is, and others would not.
+    /// The encoding of the body; for HEAD, of the equivalent GET response. `None` if this response
+    /// is not compressed, although it may be for other clients.
     pub coding: Option<Coding>,
-    /// In place of all others, of which one was strong.
+    /// The weak tag that replaces all `ETag` headers if one of them was strong.
     etag: Option<Vec<u8>>,
-    /// In place of the first `Vary`, or as a new one; `None`: it says enough.
+    /// Replaces the first `Vary` header, or is added. `None` if no change is needed.
     vary: Option<Vec<u8>>,
 }
 
 impl Change {
-    /// Of an answer with these `fields` that may be coded.
+    /// The changes for an eligible response with these `fields`.
     pub(super) fn of(fields: &[Field<'_>], coding: Option<Coding>) -> Self {
         let etag = coding.and_then(|_| strong_tag(fields));
         Self { coding, etag: etag.map(weak), vary: vary(fields) }
     }
 
-    /// Of a 304 with these `fields`, whose client has the tag from a coded answer, as the
-    /// `If-None-Match` that it is `known` by tells: a cache that finds another tag updates nothing, and asks again each time.
+    /// The changes for a 304 if `known`, the request's `If-None-Match`, contains the weak tag of a
+    /// compressed response. A cache that receives a different tag does not update its entry and
+    /// revalidates on every request.
     pub(super) fn of_revalidated(fields: &[Field<'_>], known: &[u8]) -> Option<Self> {
         let etag = weak(strong_tag(fields)?);
         let is_known = known.windows(etag.len()).any(|part| part == etag);
         is_known.then(|| Self { coding: None, etag: Some(etag), vary: vary(fields) })
     }
 
-    /// All fields, changed.
+    /// Returns `fields` with the changes applied.
     pub fn fields<'a>(&'a self, fields: &[Field<'a>]) -> Vec<Field<'a>> {
         let mut changed = Vec::with_capacity(fields.len() + 2);
         let (mut vary, mut etag) = (self.vary.as_deref(), self.etag.as_deref());
@@ -58,7 +59,7 @@ impl Change {
         changed
     }
 
-    /// The head with the `fields` that [`Change::fields`] has made.
+    /// Returns `head` with the `fields` produced by [`Change::fields`].
     pub fn head<'a>(&self, head: &ResponseHead<'a>, fields: &'a [Field<'a>]) -> ResponseHead<'a> {
         let body = match head.body {
             Framing::Length(_) | Framing::UntilClose if self.coding.is_some() => Framing::Chunked,
@@ -68,8 +69,8 @@ impl Change {
     }
 }
 
-/// The tag that promises the same bytes to everybody. One without quotes is none, but a client may take
-/// it for such.
+/// The first strong `ETag`. An unquoted tag is invalid but counts, because a client may treat it as
+/// strong.
 fn strong_tag<'a>(fields: &[Field<'a>]) -> Option<&'a [u8]> {
     let mut tags = fields.iter().filter(|field| same(field.name, "etag")).map(|field| field.value);
     tags.find(|tag| !tag.is_empty() && !tag.starts_with(b"W/"))
@@ -79,7 +80,7 @@ fn weak(etag: &[u8]) -> Vec<u8> {
     [b"W/", etag].concat()
 }
 
-/// What the first `Vary` is to say; `None`: as much as it does.
+/// The new value of the first `Vary` header, or `None` if `Accept-Encoding` is already covered.
 fn vary(fields: &[Field<'_>]) -> Option<Vec<u8>> {
     let mut all = fields.iter().filter(|field| same(field.name, "vary"));
     let says_enough = |name: &[u8]| name == b"*" || name.eq_ignore_ascii_case(b"accept-encoding");

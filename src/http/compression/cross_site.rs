@@ -1,22 +1,22 @@
-//! Whether a request comes from a page of another site.
+//! Detects cross-site requests.
 //!
-//! Such a page can have a browser ask again and again, with the user's cookies and a text of its own
-//! in the path. Where answers repeat that text, their coded length tells it how well it has guessed a
-//! secret that stands in them as well (BREACH). So these answers are not coded.
+//! A page on another site can make a browser send repeated requests with the user's cookies and
+//! chosen text in the path. If responses reflect that text, their compressed length reveals how
+//! closely it matches a secret in the body (BREACH). Such responses are therefore not compressed.
 
 use crate::http::authority::Authority;
 use crate::http::field_name::same;
 use crate::http::message::Field;
 
-/// Whether a request with these `fields`, for `host`, does.
+/// Whether a request to `host` with these `fields` is cross-site.
 pub(super) fn is_cross_site(fields: &[Field<'_>], host: &str) -> bool {
     let value = |name| fields.iter().find(|field| same(field.name, name)).map(|field| field.value);
-    // Browsers write this one, and no page can change it.
+    // Browsers set this header, and pages cannot override it.
     if let Some(site) = value("sec-fetch-site") {
         let own = [&b"same-origin"[..], b"same-site", b"none"];
         return !own.iter().any(|own| site.eq_ignore_ascii_case(own));
     }
-    // Which hosts are one site is not known here.
+    // Site boundaries are not known here, so any other host counts as cross-site.
     let source = value("origin").or_else(|| value("referer")).filter(|source| !source.is_empty());
     source.is_some_and(|source| {
         let from = host_of(source);
@@ -25,7 +25,7 @@ pub(super) fn is_cross_site(fields: &[Field<'_>], host: &str) -> bool {
     })
 }
 
-/// The host of an absolute URL; `None`: it has none, as `null` and `about:blank`.
+/// The host of an absolute URL, or `None` for values such as `null` and `about:blank`.
 fn host_of(url: &[u8]) -> Option<Authority<'_>> {
     let start = url.windows(3).position(|part| part == b"://")? + 3;
     let rest = &url[start..];

@@ -1,18 +1,18 @@
-//! Whether an answer may be coded, whoever has asked for it.
+//! Decides whether a response may be compressed, regardless of the client.
 
 use super::{CompressionPlan, forbids_transforming};
 use crate::http::field_name::same;
 use crate::http::head::elements;
 use crate::http::message::{Field, Framing, ResponseHead};
 
-/// Whether it says something of another answer, which caches keep: a 206 has a part of it, and a 304
-/// renews it. Neither is coded itself.
+/// Whether the response refers to another, cacheable response: a 206 contains part of it, and a 304
+/// revalidates it. Neither is compressed.
 pub(super) fn is_of_another(head: &ResponseHead<'_>) -> bool {
     matches!(head.status, 206 | 304)
 }
 
-/// Whether it may. An answer to HEAD counts as the one to GET that it stands for, and one that
-/// [is of another](is_of_another) as that one, as far as it tells of it.
+/// Whether the response may be compressed. A HEAD response is evaluated like the equivalent GET
+/// response. A 206 or 304 is evaluated like the full response, as far as its headers allow.
 pub(super) fn is_eligible(plan: &CompressionPlan, head: &ResponseHead<'_>) -> bool {
     if head.status < 200 || matches!(head.status, 204 | 205) {
         return false;
@@ -46,7 +46,8 @@ pub(super) fn is_eligible(plan: &CompressionPlan, head: &ResponseHead<'_>) -> bo
     {
         length = Some(of_body);
     }
-    // Most servers leave out what the client knows already. Several parts have their types within.
+    // Most servers omit a type that the client already knows. Multipart ranges carry it in the
+    // body.
     let is_unknown = is_of_another(head) && (kind.is_empty() || has_parts(kind));
     length.is_none_or(|length| length > 0 && length >= plan.min_size)
         && (is_unknown || plan.types.have(kind))
@@ -61,18 +62,18 @@ fn has_parts(kind: &[u8]) -> bool {
     kind.get(..family.len()).is_some_and(|start| start.eq_ignore_ascii_case(family))
 }
 
-/// Whether a backend has coded an answer.
+/// Whether the response already has a content encoding.
 pub(super) fn is_coded(fields: &[Field<'_>]) -> bool {
     fields.iter().any(|field| same(field.name, "content-encoding") && !is_identity(field.value))
 }
 
-/// Whether `Content-Encoding` names no coding.
+/// Whether a `Content-Encoding` value is empty or `identity`.
 pub(super) fn is_identity(value: &[u8]) -> bool {
     value.is_empty() || value.eq_ignore_ascii_case(b"identity")
 }
 
-/// Whether the field `name` holds a digest over the bytes that a client gets (RFC 9530, RFC 3230).
-/// A backend that sends one wants it checked.
+/// Whether the field `name` is a digest of the bytes that the client receives (RFC 9530, RFC 3230).
+/// Compression would invalidate it.
 pub(crate) fn is_digest(name: &str) -> bool {
     ["content-digest", "repr-digest", "content-md5", "digest"].iter().any(|known| same(name, known))
 }

@@ -1,4 +1,4 @@
-//! The codings themselves, as streams: bytes in, bytes out, and a flush where the backend pauses.
+//! Streaming encoders, which can be flushed when the backend pauses.
 
 use std::io;
 
@@ -12,21 +12,21 @@ use zstd::stream::raw::{CParameter, Encoder as ZstdEncoder, InBuffer, Operation 
 
 use super::Coding;
 
-// Above these, answers shrink by a few hundredths more and cost half as much again or double. `cargo
-// bench --bench coding` shows what they come to.
+// Higher levels save only a few percent more, at 1.5 to 2 times the CPU cost. Measure with
+// `cargo bench --bench coding`.
 const GZIP_LEVEL: u32 = 2;
 const BROTLI_LEVEL: u32 = 3;
 const ZSTD_LEVEL: i32 = 3;
 
-/// Bits of the window, by which an encoder's memory goes. Clients of HTTP take 23 (RFC 9659).
+/// Window size in bits, which determines encoder memory. HTTP clients accept up to 23 (RFC 9659).
 const WINDOW: u32 = 17;
 const GZIP_WINDOW: u32 = 15;
 const LEAST_WINDOW: u32 = 12;
 
-/// Room that is made for what a coder writes, before it says how much it needs.
+/// Output space reserved for each encoder call, since the required size is not known in advance.
 const ROOM: usize = 8 * 1024;
 
-/// One content on its way into a coding.
+/// Compresses one body.
 pub struct Encoder(Kind);
 
 enum Kind {
@@ -35,23 +35,22 @@ enum Kind {
     Zstd(ZstdEncoder<'static>),
 }
 
-/// What is asked of a coder.
+/// An encoder operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
-    /// Take this in, and write what is ready.
+    /// Consume the input and emit any output that is ready.
     Take,
-    /// Write everything that was taken in, so that it can be read.
+    /// Emit all pending output, so that the input so far can be decoded.
     Flush,
-    /// Take this in as the last, and end.
+    /// Consume the final input and end the stream.
     Finish,
 }
 
 impl Encoder {
-    /// For a content of which at most `worth` bytes are worth keeping for what follows: its length,
-    /// where that is known.
+    /// Creates an encoder. `worth` caps the window size in bytes; pass the content length if known.
     ///
     /// # Errors
-    /// There is no memory for it.
+    /// The encoder could not be allocated.
     pub fn new(coding: Coding, worth: Option<u64>) -> io::Result<Self> {
         let window = |most: u32| {
             let needed = worth.map_or(most, |worth| 64 - worth.saturating_sub(1).leading_zeros());
@@ -70,7 +69,7 @@ impl Encoder {
             }
             Coding::Zstd => {
                 let (mut encoder, window) = (ZstdEncoder::new(ZSTD_LEVEL)?, window(WINDOW));
-                // By itself it would take tables for megabytes.
+                // By default, zstd would allocate megabytes of tables.
                 encoder.set_parameter(CParameter::WindowLog(window))?;
                 encoder.set_parameter(CParameter::HashLog(window.min(16)))?;
                 encoder.set_parameter(CParameter::ChainLog(window.min(15)))?;
@@ -79,15 +78,15 @@ impl Encoder {
         }))
     }
 
-    /// Takes in `content`, and appends to `out` what is ready; the rest is held back.
+    /// Consumes `content` and appends any ready output to `out`. The rest is buffered.
     ///
     /// # Errors
-    /// The coder has failed, and the coded content stays a part.
+    /// The encoder failed, which leaves the output truncated.
     pub fn write(&mut self, content: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
         if content.is_empty() { Ok(()) } else { self.step(Step::Take, content, out) }
     }
 
-    /// Appends what was held back.
+    /// Appends all buffered output to `out`.
     ///
     /// # Errors
     /// As [`Encoder::write`].
@@ -95,7 +94,7 @@ impl Encoder {
         self.step(Step::Flush, &[], out)
     }
 
-    /// Takes in the last of the content, and appends all the rest. Nothing may follow.
+    /// Consumes the final `content` and appends all remaining output. No further calls are allowed.
     ///
     /// # Errors
     /// As [`Encoder::write`].
@@ -128,7 +127,7 @@ fn gzip(
         let before = encoder.total_in();
         let status = encoder.compress_vec(content, out, flush).map_err(io::Error::other)?;
         content = &content[(encoder.total_in() - before) as usize..];
-        // Room that is left says that nothing more is to be written.
+        // Spare capacity means that no output is pending.
         let done = match step {
             Step::Finish => status == Status::StreamEnd,
             Step::Take | Step::Flush => content.is_empty() && out.len() < out.capacity(),
@@ -152,7 +151,7 @@ fn brotli(
     };
     let (mut left, mut taken) = (content.len(), 0);
     loop {
-        // It is given no room, and keeps what it writes until it is taken.
+        // With no output buffer, the encoder keeps its output until it is taken.
         let done = encoder.compress_stream(
             operation,
             &mut left,
@@ -191,7 +190,7 @@ fn zstd(
         let mut output = OutBuffer::around_pos(out, written);
         let left = if input.pos() < content.len() {
             encoder.run(&mut input, &mut output)?;
-            // Only a step that ends something tells how much is left of it.
+            // Only flush and finish report how much output is pending.
             usize::from(step != Step::Take || input.pos() < content.len())
         } else {
             match step {

@@ -3,8 +3,8 @@ use crate::http::head::{FieldSpace, HeadLimits};
 use crate::http::message::Framing;
 use crate::http::response::parse_response;
 
-/// The lines of the head that becomes of an answer to `method` with these `fields`, and the coding.
-/// `None`: nothing becomes of it.
+/// The resulting header lines and encoding for a response to `method` with these `fields`, or
+/// `None` if the response is unchanged.
 fn changed(
     (method, status): (&str, u16),
     fields: &str,
@@ -70,7 +70,7 @@ fn vary_names_the_field_once() {
     }
 }
 
-/// A cache in front would otherwise give everybody what the first client has got.
+/// Otherwise a downstream cache would serve the first client's variant to all clients.
 #[test]
 fn who_takes_no_coding_gets_the_answer_as_it_is_and_caches_learn_that_others_do() {
     let fields = format!("ETag: \"v1\"\r\nAccept-Ranges: bytes\r\n{TEXT}");
@@ -114,7 +114,7 @@ fn what_must_stay_as_it_is_does() {
     }
 }
 
-/// Otherwise a cache that asks by HEAD throws away what it has.
+/// Otherwise a cache that revalidates with HEAD discards its entry.
 #[test]
 fn head_is_answered_as_get() {
     for fields in [TEXT, "ETag: \"a\"\r\nContent-Type: text/css\r\nTransfer-Encoding: chunked\r\n"]
@@ -126,7 +126,7 @@ fn head_is_answered_as_get() {
     assert_eq!(changed(("HEAD", 200), short, GZIP, ""), None);
 }
 
-/// Caches keep what it says of the whole answer (RFC 9110, sections 15.3.7 and 15.4.5).
+/// Caches apply these headers to the full response (RFC 9110, sections 15.3.7 and 15.4.5).
 #[test]
 fn a_part_and_a_304_vary_where_the_whole_would_and_stay_as_they_are() {
     let varies = |status, fields: &str| {
@@ -149,7 +149,7 @@ fn a_part_and_a_304_vary_where_the_whole_would_and_stay_as_they_are() {
         (206, format!("Content-Type: image/png\r\n{part}5000\r\n"), false),
         (206, "Content-Type: multipart/byteranges; boundary=a\r\n".to_owned(), true),
         (304, html.to_owned(), true),
-        // As most servers answer.
+        // The typical 304 of most servers.
         (304, "ETag: \"v1\"\r\n".to_owned(), true),
         (304, "ETag: \"v1\"\r\nContent-Length: 10\r\n".to_owned(), false),
         (304, "Content-Type: image/png\r\n".to_owned(), false),
@@ -159,7 +159,7 @@ fn a_part_and_a_304_vary_where_the_whole_would_and_stay_as_they_are() {
     }
 }
 
-/// A 304 has the tag that the client knows, or its cache takes it for another answer's.
+/// A 304 must carry the tag that the client stored, or its cache does not match the entry.
 #[test]
 fn a_304_has_the_weak_tag_of_the_coded_answer() {
     let answer = ("GET", 304);

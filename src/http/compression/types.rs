@@ -1,10 +1,10 @@
-//! Media types that are worth a coding.
+//! The media types to compress.
 
 use std::fmt;
 
 use crate::http::field_name::is_token;
 
-/// What is text, and what shrinks like it. SVG is `image/svg+xml`.
+/// The default types: text, and formats that compress as well as text. `*+xml` covers SVG.
 const WORTH_IT: &[&str] = &[
     "text/*",
     "application/json",
@@ -40,7 +40,7 @@ const WORTH_IT: &[&str] = &[
     "image/x-ms-bmp",
 ];
 
-/// What is compressed already, so that a pattern as wide as `*` does not mean it.
+/// Types that are already compressed. Wildcard patterns do not match them.
 const COMPRESSED: &[&str] = &[
     "audio/*",
     "video/*",
@@ -70,10 +70,10 @@ const COMPRESSED: &[&str] = &[
     "application/x-xz",
 ];
 
-/// What `Accept` calls every type; here `*` is enough.
+/// The `Accept` spelling for all types, treated as `*`.
 const ANY: &str = "*/*";
 
-/// Whether `text`, a pattern or a type, fits `kind`. A `*` stands for any text.
+/// Whether the pattern or type `text` matches `kind`. A `*` matches any text.
 fn fits(text: &str, kind: &[u8]) -> bool {
     let Some((start, end)) = text.split_once('*') else {
         return kind.eq_ignore_ascii_case(text.as_bytes());
@@ -83,14 +83,14 @@ fn fits(text: &str, kind: &[u8]) -> bool {
         && kind[kind.len() - end.len()..].eq_ignore_ascii_case(end.as_bytes())
 }
 
-/// Patterns of media types.
+/// A set of media type patterns.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Types {
-    /// None: those that are worth it.
+    /// Empty means the default types.
     patterns: Vec<String>,
 }
 
-/// Why a text is no pattern of media types.
+/// An invalid media type pattern.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TypeFault;
 
@@ -103,16 +103,16 @@ impl fmt::Display for TypeFault {
 impl std::error::Error for TypeFault {}
 
 impl Types {
-    /// Those that fit one of `patterns`.
+    /// The types that match any of `patterns`.
     pub fn of(mut patterns: Vec<String>) -> Self {
         patterns.iter_mut().filter(|pattern| *pattern == ANY).for_each(|any| any.truncate(1));
         Self { patterns }
     }
 
-    /// Checks a pattern: a media type without parameters, in which one `*` may stand for any text.
+    /// Validates a pattern: a media type without parameters, with at most one `*` wildcard.
     ///
     /// # Errors
-    /// It is none.
+    /// The pattern is invalid.
     pub fn check(pattern: &str) -> Result<(), TypeFault> {
         let stars = pattern.bytes().filter(|byte| *byte == b'*').count();
         let valid = match pattern.split_once('/') {
@@ -122,10 +122,10 @@ impl Types {
         if valid && (stars <= 1 || pattern == ANY) { Ok(()) } else { Err(TypeFault) }
     }
 
-    /// Whether an answer with this `Content-Type` is to be coded.
+    /// Whether a response with this `Content-Type` should be compressed.
     pub(super) fn have(&self, content_type: &[u8]) -> bool {
         let kind = content_type.split(|byte| *byte == b';').next().unwrap_or_default().trim_ascii();
-        // Its messages have a coding of their own, and every one must arrive as soon as it was sent.
+        // gRPC has its own compression, and each message must be delivered without delay.
         if kind.is_empty() || fits("application/grpc*", kind) {
             return false;
         }

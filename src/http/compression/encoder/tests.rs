@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// What a reader of `coding` makes of `coded`, a part at the least.
+/// Decodes as much of `coded` as possible.
 fn decoded(coding: Coding, coded: &[u8]) -> (Vec<u8>, bool) {
     let mut content = Vec::new();
     let whole = match coding {
@@ -57,7 +57,7 @@ fn text_shrinks_and_an_empty_content_is_one() {
 
 #[test]
 fn a_window_is_one_that_clients_of_http_take() {
-    // RFC 9659: 8 MB at the most. The frame's header has the window behind four bytes and one.
+    // RFC 9659 allows at most 8 MB. The window descriptor is the sixth byte of the frame.
     let mut coded = Vec::new();
     Encoder::new(Coding::Zstd, None).unwrap().finish(&text(100), &mut coded).unwrap();
     assert_eq!((&coded[..4], coded[4] & 0x20), (&[0x28, 0xb5, 0x2f, 0xfd][..], 0), "{coded:x?}");
