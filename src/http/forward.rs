@@ -1,8 +1,8 @@
-//! What a proxy makes of a head before it passes it on.
+//! Rewrites request and response headers for forwarding.
 //!
-//! Fields for the next hop alone go, framing is written anew from what was read of it, and what
-//! tells of the client is true: taken over from trusted peers only. Everything else passes as it
-//! was written, in its order. Both ways are one walk over the fields, without allocation.
+//! Hop-by-hop headers are removed, framing headers are regenerated from the parsed framing, and
+//! headers that describe the client are accepted only from trusted peers. All other headers are
+//! forwarded unchanged and in order. Each direction takes one pass and does not allocate.
 
 use super::client::Origin;
 use super::connection_auth::is_proxy_login;
@@ -24,8 +24,8 @@ pub(crate) use response::write_connection;
 pub use response::{ClientFraming, ResponseHop, write_response};
 pub use subrequest::{Subrequest, copy_fields, has_conditions, write_subrequest};
 
-/// Which fields tell a backend of the client. What is off is still taken out when an untrusted peer
-/// wrote it, and passes when a trusted one did.
+/// Which headers describe the client to a backend. A disabled header is still removed if an
+/// untrusted peer sent it, and forwarded if a trusted peer did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Disclosure {
     /// `X-Forwarded-For`
@@ -36,18 +36,18 @@ pub struct Disclosure {
     pub forwarded_host: bool,
     /// `X-Forwarded-Port`
     pub forwarded_port: bool,
-    /// `X-Real-IP`. One of a trusted peer is replaced by the client's address even when this is
-    /// off: many balancers let through what a client wrote there.
+    /// `X-Real-IP`. A trusted peer's value is replaced with the client address even when this is
+    /// off, because many load balancers pass on whatever the client sent.
     pub real_ip: bool,
     /// `Forwarded` (RFC 7239)
     pub forwarded: bool,
-    /// `Via`. Off, because nginx as a backend does not compress for requests that have it. It tells
-    /// of proxies and not of the client, so what a peer has written there always passes.
+    /// `Via`. Off by default, because nginx backends do not compress responses to requests that
+    /// have it. It describes proxies rather than the client, so a peer's value is always forwarded.
     pub via: bool,
 }
 
 impl Disclosure {
-    /// None of them.
+    /// No headers enabled.
     pub const NONE: Self = Self {
         forwarded_for: false,
         forwarded_proto: false,
@@ -58,14 +58,14 @@ impl Disclosure {
         via: false,
     };
 
-    /// Adds the field `name`; whether there is such a one.
+    /// Enables the header `name`. Returns `false` if the name is unknown.
     pub fn add(&mut self, name: &str) -> bool {
         let mut all = self.by_name().into_iter();
         let found = all.find(|(known, _)| known.eq_ignore_ascii_case(name));
         found.map(|(_, told)| *told = true).is_some()
     }
 
-    /// The names of those that are told.
+    /// The names of the enabled headers.
     pub fn names(mut self) -> impl Iterator<Item = &'static str> {
         let told = self.by_name().map(|(name, told)| told.then_some(name));
         told.into_iter().flatten()
@@ -90,28 +90,28 @@ impl Default for Disclosure {
     }
 }
 
-/// What a request goes on with, beside its head.
+/// The context needed to forward a request.
 #[derive(Clone, Copy)]
 pub struct RequestHop<'a> {
-    /// Where it comes from.
+    /// The origin of the request.
     pub origin: &'a Origin<'a>,
-    /// The path to ask for, after a rewrite.
+    /// The path to request, after any rewrite.
     pub path: &'a str,
-    /// What follows the `?`, if there is one.
+    /// The query string without the `?`, if any.
     pub query: Option<&'a str>,
-    /// The `Host` for a request that names none.
+    /// The `Host` to send if the request has none.
     pub default_host: &'a str,
-    /// Its id, which the log has as well.
+    /// The request ID, which also appears in the log.
     pub request_id: &'a str,
-    /// Whether the backend may get further requests on its connection.
+    /// Whether the backend connection may be reused.
     pub keep_alive: bool,
-    /// What is told of the client.
+    /// The headers that describe the client.
     pub disclosure: Disclosure,
-    /// The cookies that are kept from the backend; `None`: all pass.
+    /// The cookies to withhold from the backend. `None` forwards all cookies.
     pub hidden_cookies: Option<CookieFilter<'a>>,
-    /// The route's changes.
+    /// The route's header edits.
     pub edits: &'a Edits,
-    /// The values of these.
+    /// The values for `edits`.
     pub values: Values<'a>,
     /// Headers that filters added. They are written last.
     pub added_fields: &'a HeaderList,
@@ -177,7 +177,7 @@ pub fn write_request(out: &mut impl HeadSink, head: &RequestHead<'_>, hop: &Requ
     }
 
     match head.body {
-        // Without it, some servers answer 411.
+        // Some servers return 411 without a `Content-Length`.
         Framing::None if has_length || matches!(head.method, "POST" | "PUT" | "PATCH") => {
             out.add("Content-Length", b"0");
         }
@@ -187,7 +187,7 @@ pub fn write_request(out: &mut impl HeadSink, head: &RequestHead<'_>, hop: &Requ
         out.add("Expect", b"100-continue");
     }
     if let Some(first) = head.upgrade {
-        // Nothing but the one option: some backends compare the whole value.
+        // Send only this option, because some backends compare the whole value.
         out.add("Connection", b"Upgrade");
         out.add_with("Upgrade", |out| {
             out.extend_from_slice(first);
@@ -208,7 +208,7 @@ pub fn write_request(out: &mut impl HeadSink, head: &RequestHead<'_>, hop: &Requ
     out.end_head();
 }
 
-/// Writes a field as it came, but for cookies that are hidden.
+/// Writes a field unchanged, except that hidden cookies are removed.
 fn write_field(
     out: &mut impl FieldSink,
     field: &Field<'_>,
@@ -220,7 +220,7 @@ fn write_field(
     }
 }
 
-/// Tells the backend of the client.
+/// Writes the headers that describe the client.
 fn write_disclosure(
     out: &mut impl FieldSink,
     head: &RequestHead<'_>,
@@ -314,7 +314,7 @@ fn continue_list(out: &mut Vec<u8>, earlier: &[Field<'_>], role: Role) -> bool {
     out.len() > start
 }
 
-/// The places of fields that `Connection` names, and that it may take away.
+/// A bit set of the indexes of the fields that `Connection` lists and may remove.
 #[derive(Clone, Copy, Default)]
 struct Named(u128);
 
@@ -326,12 +326,12 @@ impl Named {
     }
 }
 
-/// Finds them. Mostly there is but one `Connection`, which names no field.
+/// Finds the fields that `Connection` lists. Usually there are none.
 fn named_by_connection(fields: &[Field<'_>]) -> Named {
     let mut named = Named::default();
     let connections = fields.iter().filter(|field| is(field.name, "connection"));
     let lists = connections.map(|field| field.value).filter(|value| !names_no_field(value));
-    // A head has no more fields than that. Thousands of names would only cost time.
+    // A head cannot have more fields than this, so a longer list would only waste time.
     for option in lists.flat_map(options).take(MAX_FIELDS) {
         let Ok(name) = std::str::from_utf8(option) else { continue };
         if names_no_field(option) || is_for_all(name) {
@@ -352,7 +352,7 @@ fn names_no_field(option: &[u8]) -> bool {
         .any(|known| option.eq_ignore_ascii_case(known))
 }
 
-/// The elements of a list, without white space and parameters.
+/// The elements of a list, without whitespace and parameters.
 fn options(list: &[u8]) -> impl Iterator<Item = &[u8]> {
     list.split(|byte| *byte == b',')
         .map(|element| element.split(|byte| *byte == b';').next().unwrap_or_default())

@@ -1,27 +1,27 @@
-//! `Forwarded` (RFC 7239): what each proxy tells of who asked it.
+//! Parses the `Forwarded` header (RFC 7239), in which each proxy describes its peer.
 //!
 //! ```text
 //!   Forwarded: for=203.0.113.9;proto=https;host=a.example, for="[2001:db8::7]:4711"
 //! ```
 //!
-//! It is read from its right end, where those stand that are trusted. What is left of them may have
-//! been written by a client, with a quote that never closes.
+//! The list is parsed from the right, where the trusted proxies' elements are. Text further left
+//! may come from a client and contain an unclosed quote.
 
 use super::field_name::Role;
 use super::message::Field;
 
-/// What one proxy tells. Texts are as they were written, without their quotes.
+/// The element added by one proxy. Values are as received, without quotes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Element<'b> {
-    /// An address with or without port, `unknown`, or a name that hides one; empty: nothing.
+    /// An address with optional port, `unknown` or an obfuscated identifier. Empty if absent.
     pub(super) node: &'b str,
-    /// By which scheme it was asked.
+    /// The `proto` parameter.
     pub(super) scheme: Option<&'b str>,
-    /// For which host it was asked.
+    /// The `host` parameter.
     pub(super) host: Option<&'b str>,
 }
 
-/// The elements of all fields as one list, from its right end; `None`: one that cannot be read.
+/// The elements of all `Forwarded` headers, from right to left. Malformed elements yield `None`.
 pub(super) fn from_right<'b>(fields: &[Field<'b>]) -> impl Iterator<Item = Option<Element<'b>>> {
     let fields = fields.iter().rev().filter(|field| Role::of(field.name) == Role::Forwarded);
     let elements = fields.flat_map(|field| {
@@ -34,7 +34,7 @@ pub(super) fn from_right<'b>(fields: &[Field<'b>]) -> impl Iterator<Item = Optio
     elements.filter(|element| !element.trim_ascii().is_empty()).map(Element::read)
 }
 
-/// Whether `value` can be continued: behind a quote that is open, nothing would be understood.
+/// Whether an element can be appended to `value`, which is not the case after an unclosed quote.
 pub(super) fn may_be_continued(value: &[u8]) -> bool {
     let (mut quoted, mut escaped) = (false, false);
     for byte in value {
@@ -71,7 +71,7 @@ impl<'b> Element<'b> {
     }
 }
 
-/// A token, or what stands between quotes. Nothing that is of use here needs a `\`.
+/// The token or quoted string in `value`. Escapes are rejected, because no valid value needs them.
 fn unquoted(value: &str) -> Option<&str> {
     let inner = match value.strip_prefix('"') {
         Some(rest) => rest.strip_suffix('"')?,

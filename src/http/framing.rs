@@ -1,23 +1,23 @@
-//! Where the body of a message ends (RFC 9112, section 6), with no room for two opinions: what
-//! another recipient might read otherwise is refused, even where the RFC knows a way to repair it.
+//! Determines where a message body ends (RFC 9112, section 6). Framing that another recipient could
+//! interpret differently is rejected, even where the RFC allows repairing it.
 
 use super::error::HeadError;
 use super::head::elements;
 use super::message::{Field, Framing, Version};
 
-/// The body of a request. Its method does not matter.
+/// The framing of a request body, which does not depend on the method.
 ///
 /// # Errors
-/// Its end is unknown or in doubt.
+/// The framing is invalid or ambiguous.
 pub fn request_framing(version: Version, fields: &[Field<'_>]) -> Result<Framing, HeadError> {
     Ok(declared(version, fields)?.unwrap_or(Framing::None))
 }
 
-/// The body of an answer with `status` to a request with `method`, and whether the connection may
-/// be used again after it, as far as framing goes.
+/// The framing of a response with `status` to a request with `method`, and whether that framing
+/// allows the connection to be reused.
 ///
 /// # Errors
-/// Its end is in doubt.
+/// The framing is invalid or ambiguous.
 pub fn response_framing(
     version: Version,
     fields: &[Field<'_>],
@@ -29,18 +29,19 @@ pub fn response_framing(
         declared => declared?,
     };
     if matches!(status, 100..=199 | 204) {
-        // A backend that declares a body here may well send it, and it would be the next answer.
+        // A backend that declares a body here may send it, and it would be read as the next
+        // response.
         return Ok((Framing::None, matches!(declared, None | Some(Framing::None))));
     }
     if status == 304 || method == "HEAD" {
-        // What they declare is the body that there would have been.
+        // The headers describe the body that a full response would have had.
         return Ok((Framing::None, true));
     }
     let body = declared.unwrap_or(Framing::UntilClose);
     Ok((body, body != Framing::UntilClose))
 }
 
-/// What the fields say; `None`: nothing.
+/// The framing that the headers declare, if any.
 pub(super) fn declared(
     version: Version,
     fields: &[Field<'_>],
@@ -48,7 +49,7 @@ pub(super) fn declared(
     let (mut length, mut coding) = (None, None);
     let (mut lengths, mut codings) = (0, 0);
     for field in fields {
-        // The length tells most names apart at once.
+        // Comparing the length rules out most names cheaply.
         match field.name.len() {
             14 if field.name.eq_ignore_ascii_case("content-length") => {
                 (length, lengths) = (Some(field.value), lengths + 1);
@@ -75,9 +76,9 @@ pub(super) fn declared(
     }
 }
 
-/// Whether every line about codings says `chunked`, and nothing else. Many applications copy that line
-/// from an answer that they got themselves, and their server adds its own; the body has its chunks
-/// once. What is passed on says so once.
+/// Whether every `Transfer-Encoding` header is exactly `chunked`. Many applications copy the header
+/// from an upstream response, and their server adds another. The body is chunked only once, and
+/// only one header is forwarded.
 fn says_only_chunked(fields: &[Field<'_>]) -> bool {
     fields
         .iter()
@@ -85,8 +86,7 @@ fn says_only_chunked(fields: &[Field<'_>]) -> bool {
         .all(|field| field.value.eq_ignore_ascii_case(b"chunked"))
 }
 
-/// Digits and nothing else, of a number that a signed one of 64 bits can hold: many backends have
-/// one.
+/// Parses digits only. The value must fit in an `i64`, which many backends use for it.
 fn content_length(value: &[u8]) -> Option<u64> {
     let add = |length: i64, byte: &u8| {
         let digit = byte.is_ascii_digit().then(|| i64::from(byte - b'0'))?;
@@ -96,8 +96,8 @@ fn content_length(value: &[u8]) -> Option<u64> {
     u64::try_from(length).ok()
 }
 
-/// With `chunked` as the last of several codings the end would be clear, and only the rest is
-/// unknown here: a 501. Otherwise the end is unknown, and the RFC asks for a 400.
+/// The error for unsupported transfer codings. If `chunked` is last, the framing is clear and the
+/// result is 501. Otherwise the framing is unknown, and the RFC requires 400.
 fn refused_codings(fields: &[Field<'_>]) -> HeadError {
     let codings = fields
         .iter()

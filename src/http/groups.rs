@@ -1,7 +1,7 @@
-//! Groups of backends that share the requests of a route by their weights.
+//! Weighted backend groups that share the requests of a route.
 
-/// Whether requests find a backend that go to groups of this weight and with so many backends that can be used: what one
-/// group cannot serve, another does.
+/// Whether any group can serve requests, given each group's weight and number of usable backends.
+/// One group is enough, because groups fail over to each other.
 pub fn is_served(groups: impl IntoIterator<Item = (u32, usize)>) -> bool {
     groups.into_iter().any(|(weight, usable)| weight > 0 && usable > 0)
 }

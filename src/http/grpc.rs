@@ -1,4 +1,4 @@
-//! What gRPC adds to HTTP: its statuses, deadlines, and how a call is refused.
+//! gRPC on top of HTTP: statuses, deadlines and error responses.
 //!
 //! ```text
 //!   content-type: application/grpc ─▶ is_grpc ─▶ Call { timeout }

@@ -1,5 +1,4 @@
-//! What the heads of requests and answers have in common: their limits, the room for their fields,
-//! and the rules for lines and lists.
+//! Limits, field storage and syntax rules shared by request and response heads.
 
 use std::mem::MaybeUninit;
 
@@ -7,15 +6,15 @@ use super::error::HeadError;
 use super::field_name::Role;
 use super::message::{Field, MAX_FIELDS, PROXY_FIELDS, Version};
 
-/// Bytes of a head that are read beyond its limit, for what proxies have added.
+/// Extra bytes allowed beyond the head limit for headers that proxies added.
 pub const PROXY_BYTES: usize = 2 * 1024;
 
-/// The largest heads that are read.
+/// Size limits for message heads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HeadLimits {
-    /// Bytes of a whole head, its empty line included, and without what proxies add.
+    /// Maximum head size in bytes, including the empty line but not headers that proxies add.
     pub head: usize,
-    /// Bytes of a request's target, unless `head` is above its default.
+    /// Maximum request target size in bytes. A `head` limit above its default raises it.
     pub target: usize,
 }
 
@@ -38,13 +37,13 @@ impl HeadLimits {
         if self.head > Self::default().head { self.head.max(self.target) } else { self.target }
     }
 
-    /// Bytes that are read of a head before it is given up.
+    /// Maximum number of bytes to read before rejecting a head.
     pub(super) fn most(&self) -> usize {
         self.head.saturating_add(PROXY_BYTES)
     }
 
-    /// Whether a head of `length` bytes with these fields is too large. It is looked at closely only
-    /// where there is more than a client may send.
+    /// Checks a head of `length` bytes against the limits. The fields are examined only if the raw
+    /// size or count is over the limit.
     pub(super) fn check(&self, length: usize, fields: &[Field<'_>]) -> Result<(), HeadError> {
         if length <= self.head && fields.len() <= MAX_FIELDS {
             return Ok(());
@@ -55,7 +54,7 @@ impl HeadLimits {
                 count -= 1;
                 bytes = bytes.saturating_sub(name.len() + value.len() + 4);
             } else {
-                // A proxy writes a space behind each colon, whether there was one or not.
+                // An earlier proxy may have added a space after each colon.
                 bytes = bytes.saturating_sub(1);
             }
         }
@@ -66,15 +65,15 @@ impl HeadLimits {
     }
 }
 
-/// Room for the fields of one head, on the caller's stack. It is not initialized, so that a new one
-/// for each reading costs nothing.
+/// Stack storage for the fields of one head. It is uninitialized, so creating one for each parse
+/// costs nothing.
 #[derive(Debug)]
 pub struct FieldSpace<'b>(pub(super) [MaybeUninit<Field<'b>>; MOST_FIELDS]);
 
 const MOST_FIELDS: usize = MAX_FIELDS + PROXY_FIELDS;
 
 impl FieldSpace<'_> {
-    /// Empty room.
+    /// Creates empty storage.
     pub const fn new() -> Self {
         Self([const { MaybeUninit::uninit() }; MOST_FIELDS])
     }
@@ -86,18 +85,17 @@ impl Default for FieldSpace<'_> {
     }
 }
 
-/// Whether to read a head again that was incomplete when there were only `seen` of its `bytes`.
+/// Whether to reparse a head that was incomplete after the first `seen` of its `bytes`.
 ///
-/// Reading always starts from the front, so a client that sends single bytes could have a head of
-/// 32 KiB read 32,768 times. What is worth knowing comes with the end of a line, and a head has not
-/// many more than 128 of them: who asks here first reads at most so often.
+/// Parsing always restarts from the beginning, so a client that sends single bytes could force
+/// 32,768 parses of a 32 KiB head. Reparsing only after a line ends bounds that by the number of
+/// lines, which is about 128.
 pub fn worth_reading(bytes: &[u8], seen: usize, limits: &HeadLimits) -> bool {
     bytes.len() >= limits.most() || bytes.get(seen..).is_none_or(|new| new.contains(&b'\n'))
 }
 
-/// Whether all lines of a head that httparse took end with CR LF: it takes a bare LF too. Every
-/// line ends either right before a name or with the head, so there is no need to walk over the
-/// bytes.
+/// Whether all lines of a parsed head end with CRLF, since httparse also accepts a bare LF. Every
+/// line ends just before a field name or at the end of the head, so no scan is needed.
 pub(super) fn lines_end_with_crlf(head: &[u8], fields: &[Field<'_>]) -> bool {
     let start = head.as_ptr().addr();
     head.ends_with(b"\r\n\r\n")
@@ -107,10 +105,10 @@ pub(super) fn lines_end_with_crlf(head: &[u8], fields: &[Field<'_>]) -> bool {
         })
 }
 
-/// Has a head that was refused for its version say HTTP/1.1, where it names a later 1.x: that is read as
-/// the latest that is known here (RFC 9110, section 6.2). Whether it does; then it is worth another reading.
+/// Rewrites a later HTTP/1.x version to HTTP/1.1, the highest supported minor version (RFC 9110,
+/// section 6.2). Returns `true` if the head was changed and should be parsed again.
 pub fn lower_version(head: &mut [u8]) -> bool {
-    // An answer begins with its version, a request has method and target before it.
+    // The version comes first in a response and third in a request.
     let mut spaces = head.iter().enumerate().filter(|(_, byte)| **byte == b' ');
     let start = match head.starts_with(b"HTTP/") {
         true => Some(0),
@@ -125,7 +123,7 @@ pub fn lower_version(head: &mut [u8]) -> bool {
     }
 }
 
-/// The elements of a list, without the white space around them. Some may be empty.
+/// The trimmed elements of a comma-separated list, including empty elements.
 pub(super) fn elements(value: &[u8]) -> impl Iterator<Item = &[u8]> {
     value.split(|byte| *byte == b',').map(<[u8]>::trim_ascii)
 }
@@ -152,19 +150,19 @@ pub(super) const fn is_token_byte(byte: u8) -> bool {
         )
 }
 
-/// What all Connection fields of a head say together.
+/// The combined options of all `Connection` headers.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ConnectionOptions {
     close: bool,
     keep_alive: bool,
-    /// Whether the Upgrade field is meant.
+    /// Whether the `upgrade` option is present.
     pub(super) upgrade: bool,
 }
 
 impl ConnectionOptions {
-    /// Takes in one more field.
+    /// Adds the options of one header.
     pub(super) fn add(&mut self, value: &[u8]) {
-        // What nearly all say that say anything.
+        // Fast path for the most common value.
         if value.eq_ignore_ascii_case(b"keep-alive") {
             self.keep_alive = true;
             return;
@@ -176,7 +174,7 @@ impl ConnectionOptions {
         }
     }
 
-    /// Whether the connection outlives the message (RFC 9112, section 9.3).
+    /// Whether the connection persists after the message (RFC 9112, section 9.3).
     pub(super) fn persists(self, version: Version) -> bool {
         !self.close && (version >= Version::Http11 || self.keep_alive)
     }

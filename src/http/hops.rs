@@ -1,15 +1,13 @@
-//! How far a request may go: as many proxies as its sender lets it pass (`Max-Forwards`), and in no
-//! circle, which `Via` tells.
+//! Limits how far a request is forwarded: `Max-Forwards`, and loop detection with `Via`.
 
 use super::head::elements;
 use super::message::{Field, RequestHead};
 
-/// What this proxy calls itself in `Via`.
+/// The name of this proxy in `Via`.
 pub(super) const PSEUDONYM: &str = "tidegate";
 
-/// How often a request may pass proxies of that name. Three or four may well stand behind one
-/// another. A circle, which one mistaken address of a backend makes, would otherwise go on until no
-/// connection is left.
+/// Maximum number of tidegate hops per request. Chains of three or four are legitimate. A loop,
+/// which one wrong backend address can cause, would otherwise exhaust all connections.
 const MOST_PASSES: usize = 16;
 
 /// Why a request must not be forwarded any further.
@@ -24,7 +22,7 @@ pub enum LastHop {
 /// The status and the reason if the request ends at this proxy, or `None` if it may be forwarded.
 pub fn last_hop(head: &RequestHead<'_>) -> Option<(u16, LastHop)> {
     if head.fields.iter().any(|field| forwards_left(head.method, field) == Some(0)) {
-        // Whoever asks so wants an answer of this proxy's own. It reflects no requests.
+        // This proxy is the final recipient. It does not reflect requests, so TRACE gets a 405.
         let status = if head.method == "TRACE" { 405 } else { 204 };
         return Some((status, LastHop::MaxForwards));
     }
@@ -33,8 +31,8 @@ pub fn last_hop(head: &RequestHead<'_>) -> Option<(u16, LastHop)> {
     (passes >= MOST_PASSES).then_some((508, LastHop::Loop))
 }
 
-/// How many more proxies `field` lets a request pass. Of OPTIONS and TRACE only (RFC 9110, section
-/// 7.6.2), and at most as many as can be counted. What is no number is left to others.
+/// The value of a `Max-Forwards` field, saturating on overflow. Returns `None` for a non-numeric
+/// value, and for methods other than OPTIONS and TRACE (RFC 9110, section 7.6.2).
 pub(super) fn forwards_left(method: &str, field: &Field<'_>) -> Option<u64> {
     if !matches!(method, "OPTIONS" | "TRACE") || !is(field, "max-forwards") {
         return None;
@@ -44,7 +42,7 @@ pub(super) fn forwards_left(method: &str, field: &Field<'_>) -> Option<u64> {
     Some(text.parse().unwrap_or(u64::MAX))
 }
 
-/// Whether `proxy`, as in `1.1 tidegate (a comment)`, is one like this.
+/// Whether a `Via` element such as `1.1 tidegate (a comment)` names tidegate.
 fn is_ours(proxy: &[u8]) -> bool {
     let mut words = proxy.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
     words.nth(1) == Some(PSEUDONYM.as_bytes())

@@ -1,11 +1,11 @@
-//! How long requests took, in buckets that add up over workers, routes, nodes and time.
+//! Request latency histograms that can be summed across workers, routes, nodes and time.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// Upper bounds of times, in microseconds: each about a third more than the one before, so that a
-/// quantile is off by no more.
+/// Upper bucket bounds in microseconds. Each is about a third above the previous bound, which
+/// limits the error of a quantile.
 pub(super) const BOUNDS: [u64; 47] = [
     50,
     70,
@@ -55,7 +55,7 @@ pub(super) const BOUNDS: [u64; 47] = [
     200_000_000,
     600_000_000,
 ];
-/// One for each bound, and one beyond all.
+/// One bucket per bound, plus an overflow bucket.
 pub(super) const BUCKETS: usize = BOUNDS.len() + 1;
 
 /// The bucket of a request that took `micros`.
@@ -63,8 +63,8 @@ pub(super) fn bucket(micros: u64) -> usize {
     BOUNDS.partition_point(|bound| *bound < micros)
 }
 
-/// Requests by how long they took. As JSON: pairs of a bucket's number and its count, without the
-/// empty ones.
+/// Request counts by latency. Serialized as pairs of bucket index and count, omitting empty
+/// buckets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Vec<(usize, u64)>", into = "Vec<(usize, u64)>")]
 pub struct LatencyCounts {
@@ -73,12 +73,12 @@ pub struct LatencyCounts {
 }
 
 impl LatencyCounts {
-    /// The counts of all buckets, the empty ones too.
+    /// The bucket counts in order, including zeros.
     pub fn iter(&self) -> impl Iterator<Item = u64> {
         self.buckets.iter().copied()
     }
 
-    /// Adds `counts`, as [`LatencyCounts::iter`] gives them.
+    /// Adds `counts`, in the order of [`LatencyCounts::iter`].
     pub fn add(&mut self, counts: impl Iterator<Item = u64>) {
         for (bucket, count) in counts.enumerate().take(BUCKETS).filter(|(_, count)| *count > 0) {
             if self.buckets.is_empty() {
@@ -88,7 +88,7 @@ impl LatencyCounts {
         }
     }
 
-    /// What has come since these were `before`.
+    /// The counts added since the snapshot `before`.
     pub fn since(&self, before: &LatencyCounts) -> LatencyCounts {
         let mut since = LatencyCounts::default();
         let before = before.iter().chain(std::iter::repeat(0));
@@ -96,8 +96,7 @@ impl LatencyCounts {
         since
     }
 
-    /// The time within which the share `quantile` of the requests was answered, within the bounds
-    /// of a bucket; `None`: there was none.
+    /// The latency at `quantile`, interpolated within its bucket. `None` if there are no requests.
     pub fn quantile(&self, quantile: f64) -> Option<Duration> {
         let wanted = quantile * self.iter().sum::<u64>() as f64;
         let mut below = 0;

@@ -1,15 +1,15 @@
-//! What the head of a message says, after it was checked.
+//! Validated request and response heads.
 
-/// A header field: `name`, as it was written, and `value`, without the white space around it.
+/// A header field: `name` as received, and `value` without surrounding whitespace.
 pub use httparse::Header as Field;
 
-/// The most fields that a head may have, without those that proxies add.
+/// Maximum number of fields in a head, excluding fields that proxies add.
 pub const MAX_FIELDS: usize = 100;
 
-/// So many more may be there, of those that proxies add.
+/// Additional fields allowed for those that proxies add.
 pub const PROXY_FIELDS: usize = 28;
 
-/// The version that a message names.
+/// The HTTP version of a message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Version {
     /// `HTTP/1.0`
@@ -17,12 +17,12 @@ pub enum Version {
     /// `HTTP/1.1`
     #[default]
     Http11,
-    /// Its frames carry what the text of the others says.
+    /// HTTP/2.
     Http2,
 }
 
 impl Version {
-    /// As `Via` has it.
+    /// The version as written in `Via`.
     pub const fn number(self) -> &'static str {
         match self {
             Self::Http10 => "1.0",
@@ -35,64 +35,65 @@ impl Version {
 /// Where the body of a message ends (RFC 9112, section 6.3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Framing {
-    /// There is none.
+    /// The message has no body.
     None,
-    /// After so many bytes, more than none.
+    /// The body has this many bytes, at least one.
     Length(u64),
-    /// After its last chunk.
+    /// The body ends with its last chunk.
     Chunked,
-    /// With the connection; of an answer only.
+    /// The body ends when the connection closes. Responses only.
     UntilClose,
 }
 
-/// The head of a request, borrowed from the bytes that it came in.
+/// A request head that borrows from the input buffer.
 #[derive(Clone, Copy, Debug)]
 pub struct RequestHead<'b> {
-    /// A token, as it was written: methods are case-sensitive.
+    /// The method, as received. Methods are case-sensitive.
     pub method: &'b str,
-    /// The path of the target as it was written, without the query. Begins with `/`, or is `*` (of OPTIONS alone).
+    /// The target path as received, without the query. Starts with `/`, or is `*` for OPTIONS.
     pub path: &'b str,
-    /// What follows the first `?` of the target, which may be empty; `None`: there is no `?`.
+    /// The text after the first `?`, which may be empty. `None` if there is no `?`.
     pub query: Option<&'b str>,
-    /// Host and port as they were written: of the target if it is in absolute form, otherwise of the Host field. Empty: the client
-    /// knows of none.
+    /// The host and port as received, from an absolute-form target or else from `Host`. Empty if
+    /// the client sent none.
     pub host: &'b str,
     /// The version.
     pub version: Version,
     /// All fields, in their order.
     pub fields: &'b [Field<'b>],
-    /// Its body; never [`Framing::UntilClose`].
+    /// The body framing; never [`Framing::UntilClose`].
     pub body: Framing,
-    /// Whether the client takes further answers on this connection.
+    /// Whether the client allows the connection to be reused.
     pub keep_alive: bool,
     /// Whether the client expects a 100 response. Some clients do even if there is no body.
     pub expects_continue: bool,
-    /// The first of the protocols that it offers to go over to, where it does so by the rules (HTTP/1.1, `Connection: upgrade`, no `h2c`).
+    /// The first protocol offered in a valid upgrade request (HTTP/1.1, `Connection: upgrade`, not
+    /// `h2c`).
     pub upgrade: Option<&'b [u8]>,
-    /// Whether it is a call of gRPC, by its `Content-Type`.
+    /// Whether `Content-Type` marks the request as a gRPC call.
     pub is_grpc: bool,
-    /// Bytes of the head, its empty line included.
+    /// The size of the head in bytes, including the empty line.
     pub length: usize,
 }
 
-/// The head of an answer, borrowed from the bytes that it came in.
+/// A response head that borrows from the input buffer.
 #[derive(Clone, Copy, Debug)]
 pub struct ResponseHead<'b> {
     /// 100 to 999.
     pub status: u16,
-    /// The text behind the status; may be empty.
+    /// The reason phrase; may be empty.
     pub reason: &'b str,
     /// The version.
     pub version: Version,
     /// All fields, in their order.
     pub fields: &'b [Field<'b>],
-    /// Its body, by what was asked.
+    /// The body framing, which also depends on the request method.
     pub body: Framing,
-    /// Whether the backend takes further requests on this connection.
+    /// Whether the backend allows the connection to be reused.
     pub keep_alive: bool,
-    /// Seconds for which the connection may rest before the next one, as far as the backend says; 0: there is to
-    /// be none.
+    /// How many seconds the connection may stay idle, according to the backend. 0 means that it
+    /// must not be reused.
     pub rest: u8,
-    /// Bytes of the head, its empty line included.
+    /// The size of the head in bytes, including the empty line.
     pub length: usize,
 }

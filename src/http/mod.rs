@@ -1,13 +1,12 @@
-//! HTTP/1.x without sockets: what a message says, where it ends, where it goes, and what is passed
-//! on of it.
+//! HTTP without I/O: parsing, framing, routing and header forwarding.
 //!
 //! ```text
 //!   bytes ─ request, response ─▶ checked head (message, framing) ─ path, route ─▶ route
 //!                                  └─ client, forward, edits ─▶ bytes for the other side
 //! ```
 //!
-//! Nearly every hole of HTTP proxies is a disagreement about where a message ends, or which path it
-//! names. So that is decided here alone, strictly, and everything else trusts it.
+//! Most HTTP proxy vulnerabilities are disagreements about where a message ends or which path it
+//! names. Both are decided strictly and only in this module, and other code relies on the result.
 
 pub mod accept;
 pub mod authority;

@@ -1,11 +1,11 @@
-//! What a request that is refused has said of itself, for the log.
+//! Best-effort parsing of rejected requests for the log.
 
 use super::head::is_token_byte;
 use super::message::{Framing, RequestHead, Version};
 use super::request::Target;
 
-/// What can be read of the request that `bytes` begin with, which may be broken or cut off anywhere: its
-/// method, target, version and host. The rest is empty, and nothing of it may go to a backend.
+/// Extracts the method, target, version and host from a request that may be malformed or truncated.
+/// The other fields are empty. The result must never be forwarded.
 pub fn read_partial(bytes: &[u8]) -> RequestHead<'_> {
     let start = bytes.iter().position(|byte| !b"\r\n".contains(byte)).unwrap_or(bytes.len());
     let mut lines = bytes[start..].split_inclusive(|byte| *byte == b'\n');
@@ -28,7 +28,7 @@ pub fn read_partial(bytes: &[u8]) -> RequestHead<'_> {
     if words.next() == Some(b"HTTP/1.0") {
         head.version = Version::Http10;
     }
-    // A line that has not ended may say less than it would.
+    // Skip an unterminated line, whose value may be truncated.
     let fields = lines.filter(|line| line.ends_with(b"\n")).map(<[u8]>::trim_ascii_end);
     let mut fields = fields.take_while(|line| !line.is_empty());
     if head.host.is_empty() {
@@ -41,7 +41,7 @@ pub fn read_partial(bytes: &[u8]) -> RequestHead<'_> {
     head
 }
 
-/// A head that says no more than this; without a method, nothing.
+/// A head with only these parts. An empty method means that nothing could be parsed.
 pub fn of<'b>(method: &'b str, path: &'b str, query: Option<&'b str>) -> RequestHead<'b> {
     RequestHead {
         method,
@@ -59,7 +59,7 @@ pub fn of<'b>(method: &'b str, path: &'b str, query: Option<&'b str>) -> Request
     }
 }
 
-/// As far as it is one.
+/// The longest valid UTF-8 prefix of `bytes`.
 fn text(bytes: &[u8]) -> &str {
     bytes.utf8_chunks().next().map_or("", |chunk| chunk.valid())
 }

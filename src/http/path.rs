@@ -1,12 +1,12 @@
-//! The path of a request: the one form in which routes, limits and authorization read it.
+//! Normalizes request paths into the single form used for routing, limits and authorization.
 //!
-//! It is the normal form of RFC 3986, section 6.2.2: what need not be encoded is decoded, what must
-//! be is encoded in upper case, dot segments are resolved. `//` is one slash, as nginx and most
-//! backends read it. So the form is ASCII, whatever a client sends.
+//! This is the normal form of RFC 3986, section 6.2.2: unnecessary escapes are decoded, required
+//! escapes use uppercase, and dot segments are resolved. Repeated slashes are merged, as in nginx
+//! and most backends. The result is always ASCII.
 //!
-//! The backend gets the path as the client wrote it. What two careful readers would understand
-//! differently is therefore refused: the backend might serve another path than the one that was
-//! permitted here. Differences that matter only for some routes are listed by `readings`.
+//! The backend receives the path as the client sent it. Ambiguous paths are therefore rejected,
+//! because the backend might serve a different path than the one that was authorized. Differences
+//! that matter only for some routes are listed by `readings`.
 
 mod readings;
 
@@ -14,42 +14,42 @@ use std::borrow::Cow;
 
 pub use readings::{Reading, readings};
 
-/// Why a path is refused: 400 for a client, a fault in a configuration.
+/// Why a path is rejected. The result is a 400 for a request, or a configuration error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PathFault {
-    /// It is not absolute.
+    /// The path is not absolute.
     #[error("a path must start with `/`")]
     Relative,
-    /// `100%`, `%zz`. Browsers send such a `%` as it is, but nginx, Go, Node and Java answer 400 as
-    /// well, and whoever repairs it does so in his own way (`%u002e` is a dot to some).
+    /// An invalid escape, such as `100%` or `%zz`. Browsers send these, but nginx, Go, Node and
+    /// Java also return 400, and lenient servers disagree (`%u002e` is a dot to some).
     #[error("`%` must be followed by two hexadecimal digits; write a literal `%` as `%25`")]
     Percent,
-    /// It ends the path for whoever keeps it in a string of C.
+    /// A NUL byte, which truncates the path in a C string.
     #[error("a path must not contain a NUL byte, encoded or not")]
     Nul,
     /// A raw `?` or `#`. Clients send no fragment, and some backends cut it off.
     #[error("a path must not contain `?` or `#`; write them as `%3F` and `%23`")]
     Delimiter,
-    /// A raw one. Browsers make a slash of it, and so do some backends; for others it is part of a
-    /// name.
+    /// A raw backslash. Browsers and some backends treat it as a slash, others as part of a name.
     #[error("a path must not contain a backslash; write it as `%5C`")]
     Backslash,
-    /// `..;`, `..%2F`, `%5C..`: for some backends this is `..`, for others a name.
+    /// `..;`, `..%2F` or `%5C..`, which some backends read as `..` and others as a name.
     #[error("`.` or `..` next to a `;`, a backslash or an encoded slash is ambiguous")]
     HiddenDots,
-    /// `/a//../b` is `/a/b` to the letter of the RFC, and `/b` once slashes are merged.
+    /// `..` after an empty segment: `/a//../b` is `/a/b` per the RFC, but `/b` if slashes are
+    /// merged.
     #[error("`..` after `//` is ambiguous")]
     DotsBehindEmpty,
 }
 
-/// The normal form of `path`; borrowed, if it has it already. `*` stays `*`.
+/// Normalizes `path`, borrowing it if it is already normal. `*` is unchanged.
 ///
-/// An encoded slash stays `%2F` and separates nothing: names of packages and keys of objects have
-/// it. `..` at the root stays there, as RFC 3986 (section 5.2.4) and browsers have it: nothing is
-/// above it, so there are no two readings.
+/// An encoded slash stays `%2F` and is not a separator, because package names and object keys
+/// contain it. `..` at the root resolves to the root, as in RFC 3986 (section 5.2.4) and browsers,
+/// so it is not ambiguous.
 ///
 /// # Errors
-/// The path is malformed, or is read in more than one way.
+/// The path is malformed or ambiguous.
 pub fn normalize(path: &str) -> Result<Cow<'_, str>, PathFault> {
     if path == "*" || is_normal(path.as_bytes()) {
         return Ok(Cow::Borrowed(path));
@@ -57,13 +57,13 @@ pub fn normalize(path: &str) -> Result<Cow<'_, str>, PathFault> {
     rewrite(path).map(Cow::Owned)
 }
 
-/// Replaces the first segments of a path, for `strip_prefix` (`with` is empty) and
-/// `rewrite_prefix`. `written` is as the client wrote it: what goes is all that normalizes to
-/// `prefix`, however it is spelled, and the dots and slashes behind it. The rest begins with one
-/// `/`, and is kept byte for byte. A slash at the end of `prefix` or `with` means nothing: `/api`
-/// becomes `/v2`, and `/api/` becomes `/v2/`, as the Gateway API has it.
+/// Replaces the leading segments of the raw path `written`, for `strip_prefix` (`with` is empty)
+/// and `rewrite_prefix`. Removes the part that normalizes to `prefix`, in any spelling, and the dot
+/// segments and slashes after it. The rest starts with one `/` and is kept byte for byte. A
+/// trailing slash on `prefix` or `with` is ignored: `/api` becomes `/v2`, and `/api/` becomes
+/// `/v2/`, as in the Gateway API.
 ///
-/// `None`: the path is refused by [`normalize`], or not below `prefix`.
+/// Returns `None` if [`normalize`] rejects the path or it is not below `prefix`.
 pub fn replace_prefix<'p>(written: &'p str, prefix: &str, with: &str) -> Option<Cow<'p, str>> {
     let (normal, prefix) = (normalize(written).ok()?, normalize(prefix).ok()?);
     let prefix = comparable(prefix.trim_end_matches('/'));
@@ -84,11 +84,11 @@ pub fn has_dot_segments(written: &str) -> bool {
     written.split('/').any(|segment| matches!(dots(segment), Some(1 | 2)))
 }
 
-/// The normal form as routes compare it: there, `%40` is `@`. The RFC lets a reserved character
-/// mean something else than its encoding, but in a path none but the slash has a meaning of its own
-/// to most backends, and a route for `/@admin` must not be passed by as `/%40admin`.
+/// The normal form as routes compare it, in which `%40` equals `@`. The RFC distinguishes reserved
+/// characters from their escapes, but most backends do so only for the slash. `/%40admin` must not
+/// bypass a route for `/@admin`.
 pub(super) fn comparable(normal: &str) -> Cow<'_, str> {
-    // Most paths have none, and a search for a character of text costs more than one for a byte.
+    // Most paths have no escapes, and a byte search is cheaper than a `char` search.
     if !normal.as_bytes().contains(&b'%') {
         return Cow::Borrowed(normal);
     }
@@ -107,30 +107,30 @@ pub(super) fn comparable(normal: &str) -> Cow<'_, str> {
     Cow::Owned(folded)
 }
 
-/// What may stand in a segment without being encoded (RFC 3986, `pchar`).
+/// Whether `byte` may appear unencoded in a segment (RFC 3986, `pchar`).
 pub(super) const fn is_pchar(byte: u8) -> bool {
     is_unreserved(byte) || matches!(byte, b'!' | b'$' | b'&'..=b',' | b':' | b';' | b'=' | b'@')
 }
 
-/// What means the same encoded or not.
+/// Whether `byte` is equivalent to its percent-encoding (RFC 3986, `unreserved`).
 pub(super) const fn is_unreserved(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~')
 }
 
-/// `%0D` for a carriage return.
+/// Percent-encodes `byte`, such as `%0D` for a carriage return.
 pub(super) fn encode(byte: u8) -> [u8; 3] {
     let digit = |value: u8| b"0123456789ABCDEF"[usize::from(value & 15)];
     [b'%', digit(byte >> 4), digit(byte)]
 }
 
-/// The byte that `text` begins with in encoded form.
+/// Decodes the percent-escape at the start of `text`.
 pub(super) fn decode(text: &[u8]) -> Option<u8> {
     let digit = |at: usize| char::from(*text.get(at)?).to_digit(16);
     let value = digit(1)? << 4 | digit(2)?;
     u8::try_from(value).ok().filter(|_| text[0] == b'%')
 }
 
-/// The quick pass over the usual path.
+/// Fast check for a path that needs no normalization.
 fn is_normal(path: &[u8]) -> bool {
     let mut before = 0;
     path.starts_with(b"/")
@@ -145,13 +145,13 @@ fn is_normal(path: &[u8]) -> bool {
         })
 }
 
-/// Whether a segment that begins with a dot might be more than a name.
+/// Whether a segment that starts with a dot might be read as a dot segment.
 fn may_be_dots(segment: &[u8]) -> bool {
     let behind = segment.iter().position(|&byte| byte != b'.').map(|at| segment[at]);
     matches!(behind, None | Some(b'/' | b';' | b'%'))
 }
 
-/// Whether an encoding is as it stays, and hides no separator.
+/// Whether the escape at the start of `text` is normalized and does not hide a separator.
 fn is_normal_encoding(text: &[u8]) -> bool {
     decode(text).is_some_and(|byte| {
         encode(byte) == text[..3] && !is_unreserved(byte) && !matches!(byte, 0 | b'/' | b'\\')
@@ -160,10 +160,10 @@ fn is_normal_encoding(text: &[u8]) -> bool {
 
 fn rewrite(path: &str) -> Result<String, PathFault> {
     let segments = path.strip_prefix('/').ok_or(PathFault::Relative)?;
-    // Ends with a slash before each segment.
+    // Invariant: ends with a slash before each segment is appended.
     let mut normal = String::with_capacity(path.len() + 8);
     normal.push('/');
-    // Where the last empty segment was left out. No `..` gets behind it, so one place is enough.
+    // The offset of the last dropped empty segment. `..` cannot cross it, so one offset is enough.
     let mut empty = None;
     let mut segments = segments.split('/').peekable();
     while let Some(segment) = segments.next() {
@@ -203,8 +203,8 @@ fn rewrite_segment(normal: &mut String, segment: &str) -> Result<(), PathFault> 
     Ok(())
 }
 
-/// Whether a segment in normal form is, or has in it, a dot segment to those who decode slashes,
-/// take a backslash for one, or cut off what follows a `;`.
+/// Whether a normalized segment contains a dot segment for backends that decode slashes, treat
+/// backslashes as slashes, or strip `;` parameters.
 fn hides_dots(segment: &str) -> bool {
     let mut parts = segment.split("%2F").flat_map(|part| part.split("%5C"));
     parts.any(|part| {
@@ -213,7 +213,7 @@ fn hides_dots(segment: &str) -> bool {
     })
 }
 
-/// What stands in `written` behind its first `depth` segments: empty, or with one slash before it.
+/// The rest of `written` after its first `depth` segments. It is empty or starts with one slash.
 fn behind(written: &str, depth: usize) -> &str {
     let (mut cut, mut kept) = (0, None);
     let (mut level, mut start) = (0_usize, 0);
@@ -221,10 +221,10 @@ fn behind(written: &str, depth: usize) -> &str {
         let end = start + segment.len();
         match dots(segment) {
             Some(0 | 1) => {}
-            // Goes as well: behind `/v2` it would lead out of there.
+            // Drop this `..` too, or it would escape the replacement prefix.
             Some(_) if level == 0 => kept = None,
             None if level + 1 == depth => {
-                // The last time counts: `/api/../api/x` is there twice.
+                // The last match counts: `/api/../api/x` reaches the prefix twice.
                 (cut, kept, level) = (end, None, depth);
             }
             other => {
@@ -241,7 +241,7 @@ fn behind(written: &str, depth: usize) -> &str {
     }
 }
 
-/// How many dots a segment as written consists of; `None`: it is a name.
+/// The number of dots (0 to 2) that make up a raw segment, or `None` for an ordinary name.
 fn dots(segment: &str) -> Option<usize> {
     let (mut rest, mut dots) = (segment, 0);
     while !rest.is_empty() {

@@ -1,5 +1,5 @@
-//! Reading of a request's head. httparse finds the fields; what it takes and others might read in
-//! another way is refused here, so that everything behind can trust a head.
+//! Parses HTTP/1 request heads. Input that httparse accepts but other parsers might interpret
+//! differently is rejected here, so that later stages can trust the head.
 
 use httparse::Status;
 
@@ -11,16 +11,16 @@ use super::head::{ConnectionOptions, FieldSpace, HeadLimits, elements, lines_end
 use super::message::{Field, RequestHead, Version};
 use super::upgrade::may_be_offered;
 
-/// Empty lines to skip before a request: some old clients send one after a body. The bound keeps
-/// [`worth_reading`](super::head::worth_reading) true to its word.
+/// Maximum number of empty lines before a request; some old clients send one after a body. The
+/// limit preserves the reparse bound of [`worth_reading`](super::head::worth_reading).
 const EMPTY_LINES: usize = 4;
 
-/// Reads the head that `bytes`, all that came since the last request, begin with. `None`: more are
-/// needed, and [`worth_reading`](super::head::worth_reading) tells when to ask again.
+/// Parses the head at the start of `bytes`, the data received since the previous request. Returns
+/// `None` if it is incomplete; [`worth_reading`](super::head::worth_reading) says when to retry.
 ///
 /// # Errors
-/// They are no request that can be served, and nothing that follows can make them one. What is
-/// wrong does not depend on how many bytes came at once.
+/// The request is invalid regardless of what follows. The error does not depend on how the input
+/// was split across reads.
 pub fn parse_request<'b>(
     bytes: &'b [u8],
     space: &'b mut FieldSpace<'b>,
@@ -91,8 +91,8 @@ fn empty_lines(bytes: &[u8]) -> Result<usize, HeadError> {
     Ok(skipped)
 }
 
-/// Whether the target, which may not have ended yet, has more than `limit` bytes. This goes before
-/// all that may be wrong further on, so that the answer is the same when the rest has not come.
+/// Whether the possibly incomplete target exceeds `limit` bytes. This is checked before later
+/// errors, so that the result does not depend on how much has arrived.
 fn target_is_too_long(request: &httparse::Request<'_, '_>, bytes: &[u8], limit: usize) -> bool {
     match (request.method, request.path) {
         (_, Some(target)) => target.len() > limit,
@@ -124,9 +124,9 @@ fn explain(error: httparse::Error, request: &httparse::Request<'_, '_>, bytes: &
     }
 }
 
-/// What the target of a request says (RFC 9112, section 3.2).
+/// A parsed request target (RFC 9112, section 3.2).
 pub(super) struct Target<'b> {
-    /// With the default port of the scheme. In absolute form only.
+    /// The authority and the scheme's default port. Absolute form only.
     pub(super) authority: Option<(Authority<'b>, u16)>,
     pub(super) path: &'b str,
     pub(super) query: Option<&'b str>,
@@ -134,11 +134,12 @@ pub(super) struct Target<'b> {
 
 impl<'b> Target<'b> {
     pub(super) fn parse(target: &'b str, method: &str) -> Option<Self> {
-        // Fragments stay in the client. Some backends cut them off and others do not: two paths.
+        // Clients never send fragments. Only some backends strip them, so the path would be
+        // ambiguous.
         if target.as_bytes().contains(&b'#') {
             return None;
         }
-        // A search for a byte costs less than one for a character.
+        // A byte search is cheaper than a `char` search.
         let (before_query, query) = match target.bytes().position(|byte| byte == b'?') {
             Some(at) => (&target[..at], Some(&target[at + 1..])),
             None => (target, None),
@@ -167,7 +168,7 @@ impl<'b> Target<'b> {
     }
 }
 
-/// What the fields say of the request itself, besides its body.
+/// The headers that control request handling, other than framing.
 #[derive(Default)]
 pub(super) struct ControlFields<'b> {
     pub(super) host: Option<&'b [u8]>,
@@ -182,7 +183,7 @@ impl<'b> ControlFields<'b> {
     pub(super) fn by(fields: &[Field<'b>]) -> Result<Self, HeadError> {
         let (mut control, mut repeated) = (Self::default(), false);
         for Field { name, value } in fields {
-            // The length tells most names apart at once.
+            // Comparing the length rules out most names cheaply.
             match name.len() {
                 4 if name.eq_ignore_ascii_case("host") => {
                     repeated |= control.host.replace(value).is_some();
@@ -207,9 +208,9 @@ impl<'b> ControlFields<'b> {
     }
 }
 
-/// The host that the request is for: that of the target, if it names one. The Host field must be
-/// valid all the same (RFC 9112, section 3.2), and may only differ by being empty. Empty, it says
-/// that the client knows of no host, as one of HTTP/1.0 does by leaving the field out.
+/// The host of the request, preferring the target's authority. `Host` must still be valid (RFC
+/// 9112, section 3.2), and must match the target unless it is empty. An empty `Host` means that the
+/// client knows no host, like a missing `Host` in HTTP/1.0.
 pub(super) fn host<'b>(
     version: Version,
     target: &Target<'b>,
@@ -217,7 +218,7 @@ pub(super) fn host<'b>(
 ) -> Result<&'b str, HeadError> {
     let named = match field {
         None if version == Version::Http11 => return Err(HeadError::HostMissing),
-        // Its `:authority` is the rule, and an empty one of either is none.
+        // HTTP/2 requires `:authority` or `Host`, and an empty value counts as missing.
         None | Some(b"") if version == Version::Http2 && target.authority.is_none() => {
             return Err(HeadError::HostMissing);
         }

@@ -1,4 +1,4 @@
-//! The id by which a request is found again: in this log, in the backend's, in an error page.
+//! Request IDs, which correlate the access log, backend logs and error pages.
 
 use std::fmt;
 
@@ -7,14 +7,14 @@ use rand::Rng;
 use super::field_name::Role;
 use super::message::Field;
 
-/// The longest id that is taken over from a peer, in bytes. Ids stand in every line of the log.
+/// Maximum length in bytes of an ID accepted from a peer. The ID appears in every log line.
 pub const MAX_LENGTH: usize = 128;
 
-/// 128 random bits as 32 hexadecimal digits, as nginx has them; also fit for a trace id.
+/// 128 random bits as 32 hex digits, as in nginx. Also usable as a trace ID.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct RequestId([u8; 32]);
 
-/// The digits of each byte: every request needs sixteen of them.
+/// The hex digits of each byte. This is a table because every request needs 16 lookups.
 static PAIRS: [[u8; 2]; 256] = {
     let (digits, mut pairs, mut byte) = (b"0123456789abcdef", [[0; 2]; 256], 0);
     while byte < 256 {
@@ -25,7 +25,7 @@ static PAIRS: [[u8; 2]; 256] = {
 };
 
 impl RequestId {
-    /// The next id of `random`.
+    /// Generates an ID from `random`.
     pub fn new(random: &mut impl Rng) -> Self {
         let mut digits = [0; 32];
         for half in digits.chunks_exact_mut(16) {
@@ -37,9 +37,9 @@ impl RequestId {
         Self(digits)
     }
 
-    /// The digits.
+    /// The ID as text.
     pub fn as_str(&self) -> &str {
-        // They are ASCII, always.
+        // The digits are always ASCII.
         std::str::from_utf8(&self.0).unwrap_or_default()
     }
 }
@@ -50,11 +50,10 @@ impl fmt::Debug for RequestId {
     }
 }
 
-/// The id that a peer has given a request, if it is fit to be kept: up to [`MAX_LENGTH`] letters,
-/// digits and signs that mean nothing in a log, a header or a page.
+/// The ID that the peer supplied, if it is acceptable: up to [`MAX_LENGTH`] letters, digits and
+/// punctuation characters that are safe in logs, headers and pages.
 ///
-/// Ask for it only where the peer is trusted. Anybody else could give one id to many requests, or
-/// another's, and so hide in the logs.
+/// Call this only for trusted peers. Other clients could hide in the logs by reusing an ID.
 pub fn given<'b>(fields: &[Field<'b>]) -> Option<&'b str> {
     let field = fields.iter().find(|field| Role::of(field.name) == Role::RequestId)?;
     let sign = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_.:/+=@~".contains(byte);

@@ -1,5 +1,5 @@
-//! Reading of an answer's head, as strictly as that of a request: an answer that could be read in
-//! two ways would end up in another client's hands, or in a cache.
+//! Parses HTTP/1 response heads as strictly as requests. An ambiguous response could reach the
+//! wrong client or poison a cache.
 
 use httparse::{ParserConfig, Status};
 
@@ -10,18 +10,17 @@ use super::head::{
 };
 use super::message::{Field, ResponseHead, Version};
 
-/// Reads the head that `bytes`, all that a backend has sent since it got a request with `method`,
-/// begin with. `None`: more are needed, and [`worth_reading`](super::head::worth_reading) tells
-/// when to ask again.
+/// Parses the head at the start of `bytes`, the backend's response to a request with `method`.
+/// Returns `None` if it is incomplete; [`worth_reading`](super::head::worth_reading) says when to
+/// retry.
 ///
-/// Answers with a status below 200 come before the one that counts, except 101, after which the
-/// connection speaks another protocol: whether that was asked for is the caller's to know. A
-/// missing reason is taken without the space before it, as many backends send it. So is white space
-/// before a colon, since a proxy is to remove it from answers (RFC 9112, section 5.1): it is not in
-/// `fields`.
+/// A 1xx response precedes the final response, except for 101, which switches protocols. The caller
+/// must check that an upgrade was requested. A status line with neither a reason phrase nor the
+/// space before it is accepted, because many backends send it. Whitespace before a colon is
+/// accepted and removed, as RFC 9112, section 5.1 requires of proxies.
 ///
 /// # Errors
-/// They are no answer that can be passed on, and nothing that follows can make them one.
+/// The response is invalid regardless of what follows.
 pub fn parse_response<'b>(
     bytes: &'b [u8],
     space: &'b mut FieldSpace<'b>,
@@ -30,7 +29,7 @@ pub fn parse_response<'b>(
 ) -> Result<Option<ResponseHead<'b>>, HeadError> {
     let within = &bytes[..bytes.len().min(limits.most())];
     if within.first().is_some_and(|byte| *byte != b'H') {
-        // httparse would skip empty lines, but they belong to no answer.
+        // httparse would skip empty lines, which are not valid before a response.
         return Err(HeadError::Status);
     }
     let mut response = httparse::Response::new(&mut []);
@@ -59,11 +58,11 @@ pub fn parse_response<'b>(
     let version = if version == 0 { Version::Http10 } else { Version::Http11 };
     let (mut connection, mut rest) = (ConnectionOptions::default(), u8::MAX);
     for Field { name, value } in fields {
-        // The length tells most names apart at once.
+        // Comparing the length rules out most names cheaply.
         if name.len() == 10 && name.eq_ignore_ascii_case("connection") {
             connection.add(value);
         } else if name.len() == 10 && name.eq_ignore_ascii_case("keep-alive") {
-            // A request that is sent in the last second may come to a closed connection.
+            // A request sent in the last second could race with the backend's close.
             rest =
                 elements(value).find_map(timeout).map_or(rest, |seconds| seconds.saturating_sub(1));
         }
@@ -74,7 +73,7 @@ pub fn parse_response<'b>(
     Ok(Some(ResponseHead { status, reason, version, fields, body, keep_alive, rest, length }))
 }
 
-/// The seconds of `timeout=5`, as `Keep-Alive` has them.
+/// Parses a `Keep-Alive` parameter such as `timeout=5` into seconds.
 fn timeout(parameter: &[u8]) -> Option<u8> {
     let (name, seconds) = std::str::from_utf8(parameter).ok()?.split_once('=')?;
     name.trim().eq_ignore_ascii_case("timeout").then(|| seconds.trim().parse().ok())?
@@ -91,8 +90,8 @@ fn explain(error: httparse::Error) -> HeadError {
     }
 }
 
-/// Has a head that was refused for `error` say plainly what it can only mean. Whether it does; then it is
-/// worth another reading.
+/// Repairs a head that was rejected with `error`, if its meaning is unambiguous. Returns `true` if
+/// the head was changed and should be parsed again.
 pub fn clarify(head: &mut [u8], error: HeadError) -> bool {
     match error {
         HeadError::Version => lower_version(head),
@@ -101,9 +100,9 @@ pub fn clarify(head: &mut [u8], error: HeadError) -> bool {
     }
 }
 
-/// Makes one line of each field that goes on over several, with spaces where a line ended (RFC 9112,
-/// section 5.2): nginx sends a `Content-Security-Policy` so that its configuration has in several lines.
-/// Whether there was one.
+/// Replaces obsolete line folding with spaces (RFC 9112, section 5.2), and returns whether there
+/// was any. nginx sends it if a value such as `Content-Security-Policy` spans several lines in its
+/// configuration.
 fn unfold(head: &mut [u8]) -> bool {
     let (mut start, mut folded) = (0, false);
     while let Some(length) = head[start..].iter().position(|byte| *byte == b'\n') {
@@ -111,7 +110,7 @@ fn unfold(head: &mut [u8]) -> bool {
         if matches!(&head[start..end], b"" | b"\r") {
             break;
         }
-        // The first line is no field.
+        // The status line cannot be folded.
         if start > 0 && matches!(head.get(end + 1), Some(b' ' | b'\t')) {
             let line_end = if head[end - 1] == b'\r' { end - 1 } else { end };
             head[line_end..=end].fill(b' ');

@@ -1,12 +1,12 @@
-//! Which failures lead to another try, and how long to wait before one.
+//! Which failures are retried, and the backoff between attempts.
 //!
 //! ```text
 //!   a try ─▶ answer                              ─▶ the client
 //!        └─▶ Failure ─ RetryPlan::allows ─ budget ─▶ another try, at another backend
 //! ```
 //!
-//! A request is sent again only where that does no harm: what no backend has taken may go to another
-//! one whatever it asks for, and anything else only by a method that may be repeated.
+//! A request is retried only when that is safe. If no backend received it, any method can be
+//! retried. Otherwise, the method must be configured as retryable.
 
 use std::time::Duration;
 
@@ -16,63 +16,63 @@ use crate::base::Ratio;
 /// Methods that may be sent twice (RFC 9110, section 9.2.2).
 const IDEMPOTENT: [&str; 6] = ["GET", "HEAD", "PUT", "DELETE", "OPTIONS", "TRACE"];
 
-/// The first pause before a backend is asked again.
+/// The initial backoff before retrying a backend that has already failed.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
-/// The longest one.
+/// The maximum backoff.
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
-/// Whether a request with `method` may be sent twice, as far as HTTP says.
+/// Whether `method` is idempotent according to RFC 9110.
 pub fn is_idempotent(method: &str) -> bool {
     IDEMPOTENT.contains(&method)
 }
 
-/// Retries as configured.
+/// The retry configuration.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RetryPlan {
-    /// Whether a failed connect leads to another try.
+    /// Whether to retry after a failed connect.
     pub connect: bool,
-    /// Whether a connection does that ended before a byte of the answer.
+    /// Whether to retry if the connection closes before the first response byte.
     pub refused: bool,
-    /// Statuses that do, from and to.
+    /// The inclusive ranges of statuses to retry.
     pub statuses: Vec<(u16, u16)>,
-    /// Statuses of gRPC that do, whatever `methods` says: every call is a POST, and whoever names
-    /// them means calls.
+    /// The gRPC statuses to retry. `methods` does not apply, because every gRPC call is a POST.
     pub grpc: Vec<GrpcStatus>,
-    /// Tries in all, with the first one.
+    /// Maximum number of attempts, including the first.
     pub attempts: u32,
-    /// For an answer to begin while another try may follow; zero: as long as without retries.
+    /// Timeout for the response to start while another attempt is possible. Zero means that only
+    /// the normal timeout applies.
     pub per_try_timeout: Duration,
-    /// Retries, as a share of the requests to the pool.
+    /// Maximum retries, as a fraction of the requests to the pool.
     pub budget: Ratio,
-    /// Requests that a backend may get although another one has taken them.
+    /// The methods that may be retried after a backend has received the request.
     pub methods: RetriedMethods,
 }
 
-/// Methods that may be repeated.
+/// The methods that may be retried.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RetriedMethods {
-    /// Those that HTTP calls idempotent.
+    /// The idempotent methods of RFC 9110.
     Idempotent,
-    /// Any.
+    /// All methods.
     All,
-    /// These.
+    /// Only the listed methods.
     Listed(Vec<String>),
 }
 
-/// How a try has failed.
+/// How an attempt failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Failure {
-    /// No backend could be connected to.
+    /// No connection to a backend could be established.
     Connect,
-    /// The backend had closed the connection before the request came.
+    /// The backend closed the connection before the request arrived.
     Unheard,
-    /// It ended the connection before a byte of its answer, and nobody knows what it has done.
+    /// The backend closed the connection without responding. It may have processed the request.
     Refused,
-    /// It answered with this status, or with what is no answer, which is a 502.
+    /// The backend returned this status. An invalid response counts as 502.
     Status(u16),
-    /// It has refused a call of gRPC so, before any message.
+    /// The backend failed a gRPC call with this status before sending any message.
     Grpc(GrpcStatus),
-    /// Its answer did not begin in time.
+    /// The response did not start in time.
     Slow,
 }
 
@@ -92,12 +92,12 @@ impl Default for RetryPlan {
 }
 
 impl RetryPlan {
-    /// Whether an answer with `status` counts as a failure.
+    /// Whether a response with `status` counts as a failure.
     pub fn is_failure(&self, status: u16) -> bool {
         self.statuses.iter().any(|(from, to)| (*from..=*to).contains(&status))
     }
 
-    /// Whether another try may follow, for a request with `method`.
+    /// Whether a request with `method` may be retried after `failure`.
     pub fn allows(&self, failure: Failure, method: &str) -> bool {
         match failure {
             Failure::Connect => self.connect,
@@ -111,7 +111,7 @@ impl RetryPlan {
 }
 
 impl RetriedMethods {
-    /// Whether a request with `method` may be sent again after a backend has taken it.
+    /// Whether a request with `method` may be retried after a backend has received it.
     pub fn contain(&self, method: &str) -> bool {
         match self {
             RetriedMethods::Idempotent => is_idempotent(method),
@@ -121,9 +121,9 @@ impl RetriedMethods {
     }
 }
 
-/// How long to wait before backends that have failed are asked again, for the time `before` + 1:
-/// each time twice as long, and between half and all of that, so that requests that failed together
-/// do not come back together. `random` is from 0 to 1.
+/// The backoff before retrying failed backends, after `before` earlier pauses. It doubles each time
+/// and is jittered to between 50% and 100%, so that requests that failed together do not retry
+/// together. `random` is between 0 and 1.
 pub fn pause(before: u32, random: f64) -> Duration {
     let longest = FIRST_PAUSE.saturating_mul(1 << before.min(16)).min(LONGEST_PAUSE);
     longest.mul_f64(0.5 + 0.5 * random.clamp(0.0, 1.0))

@@ -1,6 +1,6 @@
-//! Which route a request takes: by host, path, method and headers, compiled once per snapshot.
+//! Selects a route by host, path, method and headers. Routes are compiled once per snapshot.
 //!
-//! The most specific route wins, whatever the order of the file:
+//! The most specific route wins, regardless of the order in the file:
 //!
 //! 1. An exact host before a longer wildcard, before a shorter one, before no host; of one host, a
 //!    route with a port before one without. Routes of other hosts never take part. Those without a
@@ -12,8 +12,8 @@
 //! 3. A route with methods before one without, more headers before fewer, and then the order of the
 //!    file. Expressions are equal by path: their length says nothing.
 //!
-//! A request costs a few look-ups in tables by host and by prefix, however many routes there are.
-//! Only expressions are tried one by one, at most [`MAX_REGEXES`] for each host.
+//! A request costs a few table lookups by host and prefix, regardless of the number of routes. Only
+//! regular expressions are tried in sequence, at most [`MAX_REGEXES`] per host.
 
 mod alternatives;
 mod host;
@@ -38,8 +38,8 @@ pub use unreachable::{Unreachable, unreachable};
 
 pub(super) use host::split_port;
 
-/// The most routes with a regular expression that one host may have, or all hosts together where a
-/// route names none. One costs about as much as all the rest of finding a route.
+/// Maximum number of regex routes per host. Routes without a host count as one host. Each regex
+/// costs about as much as the rest of the route lookup.
 pub const MAX_REGEXES: usize = 100;
 
 /// Why routes cannot be compiled.
@@ -57,17 +57,17 @@ pub enum RouterFault {
 #[derive(Clone, Debug, Default)]
 pub struct Router {
     exact: HashMap<String, HostTable>,
-    /// By what stands behind `*.`.
+    /// Keyed by the domain after `*.`.
     wildcards: HashMap<String, HostTable>,
     longest_wildcard: usize,
     any: PathTable,
 }
 
-/// The routes of one host: by port, those for every port last.
+/// The routes of one host by port. The entry for any port is last.
 type HostTable = Vec<(Option<u16>, PathTable)>;
 
 impl Router {
-    /// Compiles the routes. What it finds are indexes of `plans`.
+    /// Compiles the routes. Lookups return indexes into `plans`.
     ///
     /// # Errors
     /// There are too many regular expressions.
@@ -75,8 +75,8 @@ impl Router {
         Router::of_routes(plans.into_iter().enumerate())
     }
 
-    /// As [`Router::new`], for routes that have several matches each: what it finds are the indexes
-    /// that stand beside them.
+    /// Like [`Router::new`], for routes with several matches each. Lookups return the index paired
+    /// with the match.
     ///
     /// # Errors
     /// There are too many regular expressions.
@@ -95,9 +95,9 @@ impl Router {
         Ok(router)
     }
 
-    /// The most specific route for a request; `path` is its path in normal form. HEAD takes the route
-    /// that GET would, unless one that names HEAD takes it. Allocates nothing, but where a path has a
-    /// character encoded that need not be, like `%40`.
+    /// Finds the most specific route for a request with the normalized `path`. HEAD uses the route
+    /// for GET unless the selected route lists HEAD. Allocates only if the path has an unnecessary
+    /// escape such as `%40`.
     pub fn find(&self, head: &RequestHead<'_>, path: &str) -> Option<usize> {
         self.select(head, &comparable(path)).map(|found| found.index)
     }
@@ -113,7 +113,7 @@ impl Router {
         }
     }
 
-    /// Exactly by its method.
+    /// Finds a route without the fallback from HEAD to GET.
     fn search(&self, head: &RequestHead<'_>, path: &str) -> Option<&Conditions> {
         if self.exact.is_empty() && self.wildcards.is_empty() {
             return self.any.find(head, path);

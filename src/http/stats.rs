@@ -1,4 +1,4 @@
-//! What requests have come to, those of a route or at a backend: counts by status, and how long they took.
+//! Request counts by status, and latencies, for a route or backend.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -8,15 +8,15 @@ use super::grpc::GrpcStatus;
 use super::latency::{self, BOUNDS, BUCKETS, LatencyCounts};
 use crate::base::PhaseHistogram;
 
-/// Workers write to different shards, or the cache lines of a busy route would travel between cores.
+/// Workers write to separate shards to avoid cache line contention on busy routes.
 const SHARDS: usize = 16;
-/// Those bounds, in seconds, that a metric has: 48 series for each route would be many.
+/// The bucket bounds of exported metrics, in seconds. All 48 buckets would be too many series.
 const COARSE: &[f64] = &[0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1.0, 3.0, 10.0, 30.0, 100.0];
 
 /// Counts of one route, or of one backend.
 #[derive(Debug, Default)]
 pub struct RequestStats {
-    /// Made when their worker serves its first request: a rule may have thousands of routes.
+    /// Allocated on a worker's first request, because a rule may have thousands of routes.
     shards: [OnceLock<Box<Shard>>; SHARDS],
 }
 
@@ -27,14 +27,14 @@ struct Shard {
     classes: [AtomicU64; 5],
     sum_us: AtomicU64,
     times: [AtomicU64; BUCKETS],
-    /// Made with the first call of gRPC, or the first answer that broke off.
+    /// Allocated on the first gRPC call or truncated response.
     calls: OnceLock<Box<CallCounts>>,
 }
 
 #[derive(Debug, Default)]
 struct CallCounts {
     by_status: [AtomicU64; GrpcStatus::ALL.len()],
-    /// Those that failed with a status of HTTP that says nothing of it.
+    /// Failures that the HTTP status does not show.
     failed: AtomicU64,
 }
 
@@ -50,16 +50,16 @@ impl Default for Shard {
     }
 }
 
-/// The counts at one moment.
+/// A snapshot of the counters.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RequestCounts {
-    /// Requests that were answered, by the class of the status: `1xx` to `5xx`.
+    /// Requests by status class, `1xx` to `5xx`.
     pub by_class: [u64; 5],
-    /// Calls of gRPC by the number of their status.
+    /// gRPC calls, indexed by status code.
     pub by_grpc_status: [u64; GrpcStatus::ALL.len()],
-    /// Requests that failed although the status of HTTP is below 500.
+    /// Requests that failed although their HTTP status is below 500.
     failed_below_500: u64,
-    /// Seconds, all together.
+    /// The total duration of all requests, in seconds.
     pub seconds: f64,
     times: LatencyCounts,
 }
@@ -69,7 +69,7 @@ impl RequestStats {
     pub(crate) fn observe(&self, worker: usize, status: u16, took: Duration) {
         let shard = self.shards[worker % SHARDS].get_or_init(Box::default);
         let class = match status {
-            // Cut before it was answered.
+            // The request was aborted before a response.
             0 => 4,
             _ => usize::from(status / 100).clamp(1, 5) - 1,
         };
@@ -79,7 +79,7 @@ impl RequestStats {
         shard.times[latency::bucket(took)].fetch_add(1, Relaxed);
     }
 
-    /// Counts what such a request was as a call of gRPC, beside its status of HTTP.
+    /// Records the gRPC status of a request that is also counted by its HTTP `status`.
     pub(crate) fn observe_call(&self, worker: usize, call: GrpcStatus, status: u16) {
         let calls = &self.shards[worker % SHARDS].get_or_init(Box::default).calls;
         let calls = calls.get_or_init(Box::default);
@@ -89,7 +89,7 @@ impl RequestStats {
         }
     }
 
-    /// Counts that such a request has failed whatever its `status` says: the answer broke off.
+    /// Records a truncated response as a failure, regardless of its `status`.
     pub(crate) fn observe_cut(&self, worker: usize, status: u16) {
         if (1..500).contains(&status) {
             let calls = &self.shards[worker % SHARDS].get_or_init(Box::default).calls;
@@ -97,7 +97,7 @@ impl RequestStats {
         }
     }
 
-    /// Everything now.
+    /// Sums all shards into a snapshot.
     pub fn counts(&self) -> RequestCounts {
         let mut counts = RequestCounts::default();
         let mut sum_us = 0;
@@ -125,24 +125,23 @@ impl RequestCounts {
         self.by_class.iter().sum()
     }
 
-    /// Those that were answered by a status of 500 and more, or by one of gRPC that says as much, or whose
-    /// answer broke off.
+    /// The number of failed requests: 5xx statuses, equivalent gRPC statuses and truncated
+    /// responses.
     pub fn errors(&self) -> u64 {
         self.by_class[4] + self.failed_below_500
     }
 
-    /// The time within which the share `quantile` of the requests was answered, within the bounds
-    /// of a bucket; `None`: there was none.
+    /// The latency at `quantile`, interpolated within its bucket. `None` if there are no requests.
     pub fn quantile(&self, quantile: f64) -> Option<Duration> {
         self.times.quantile(quantile)
     }
 
-    /// How long they took.
+    /// The full latency histogram.
     pub fn times(&self) -> &LatencyCounts {
         &self.times
     }
 
-    /// How long the requests took, in a few buckets.
+    /// The latency histogram with the coarse buckets used for metrics.
     pub fn histogram(&self) -> PhaseHistogram {
         let mut counts = vec![0; COARSE.len() + 1];
         for (index, count) in self.times.iter().enumerate() {
@@ -152,7 +151,7 @@ impl RequestCounts {
         PhaseHistogram { phase: "total", bounds: COARSE, counts, sum: self.seconds }
     }
 
-    /// As for several routes together.
+    /// Adds the counts of `other`, for example to aggregate routes.
     pub fn add(&mut self, other: &RequestCounts) {
         for (sum, count) in self.by_class.iter_mut().zip(other.by_class) {
             *sum += count;

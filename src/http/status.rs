@@ -1,10 +1,10 @@
-//! The usual words behind a status.
+//! Reason phrases for status codes.
 
-/// The statuses of this proxy's own refusals.
+/// The statuses of local error responses.
 pub const REFUSALS: [u16; 16] =
     [400, 401, 403, 404, 405, 408, 413, 414, 417, 429, 431, 501, 502, 503, 504, 505];
 
-/// What the registry of RFC 9110 calls `status`; empty for one that it does not know.
+/// The registered reason phrase for `status` (RFC 9110), or an empty string if it is unknown.
 pub fn phrase(status: u16) -> &'static str {
     match status {
         200 => "OK",

@@ -1,17 +1,16 @@
-//! What a sticky cookie holds: the backend that its client keeps.
+//! Encodes the backend of a sticky session in a cookie.
 //!
 //! ```text
 //!   with keys     | id of the key 1 | nonce 12 | placement 17, sealed | tag 16 |
 //!   without       | 0               | placement 17 |                               in base64url
 //! ```
 //!
-//! The keys are those of the cluster, derived for this purpose alone, so that every node takes what
-//! another one has given. With them a client can neither choose a backend nor learn anything of it.
-//! Without keys the placement is readable; it holds hashes, which mean something only among the
-//! backends of the route.
+//! The keys are derived from the cluster keys for this purpose only, so every node accepts cookies
+//! from the others. Encryption prevents a client from choosing or identifying a backend. Without
+//! keys the placement is readable, but its hashes are meaningful only among the route's backends.
 //!
-//! AES-256-GCM-SIV, because nonces are random and all nodes draw them: should two be alike, nothing is
-//! lost but that two equal placements look equal.
+//! AES-256-GCM-SIV is used because all nodes generate random nonces. A nonce collision reveals only
+//! whether two placements are equal.
 
 use std::fmt;
 use std::num::NonZeroU8;
@@ -23,26 +22,26 @@ use base64ct::{Base64UrlUnpadded, Encoding as _};
 
 use crate::base::id::stable_hash;
 
-/// The label of what is derived from a key of the cluster.
+/// The HKDF label for deriving a cookie key from a cluster key.
 const PURPOSE: &[u8] = b"tidegate sticky cookie 1";
 const PLACEMENT: usize = 17;
 const TAG: usize = 16;
 const OPEN: usize = 1 + PLACEMENT;
 const SEALED: usize = 1 + NONCE_LEN + PLACEMENT + TAG;
 
-/// Drawn anew for each cookie.
+/// A random nonce, generated for each cookie.
 pub type CookieNonce = [u8; NONCE_LEN];
 
-/// The backend that a client keeps. The hashes are the same on every node.
+/// The backend that a client is pinned to. The hashes are the same on every node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Placement {
-    /// Hash of its address.
+    /// Hash of the backend's address.
     pub address: u64,
-    /// Hash of the name by which it is configured.
+    /// Hash of the backend's configured name.
     pub name: u32,
-    /// Its group among those of the route, counted from 0.
+    /// The index of the backend's group in the route.
     pub group: u8,
-    /// When the client was told, seconds since 1970.
+    /// When the cookie was issued, in Unix seconds.
     pub since: u32,
 }
 
@@ -74,7 +73,7 @@ impl Placement {
 pub struct CookieKeys {
     /// The same on every node of a cluster.
     salt: u64,
-    /// The first seals, all open; none: cookies are not sealed.
+    /// The first key encrypts, and all keys decrypt. If empty, cookies are not encrypted.
     keys: ArcSwap<Vec<CookieKey>>,
 }
 
@@ -84,12 +83,12 @@ struct CookieKey {
 }
 
 impl CookieKeys {
-    /// None yet.
+    /// Creates an empty key set.
     pub fn new(salt: u64) -> CookieKeys {
         CookieKeys { salt, ..CookieKeys::default() }
     }
 
-    /// Puts others in the place of the keys: derived from these `roots`, of which the first one's seals.
+    /// Replaces the keys with keys derived from `roots`. The first is the primary encryption key.
     pub fn publish(&self, roots: impl IntoIterator<Item = (NonZeroU8, Prk)>) {
         let derive = |(id, root): (NonZeroU8, Prk)| {
             let key =
@@ -99,13 +98,13 @@ impl CookieKeys {
         self.keys.store(std::sync::Arc::new(roots.into_iter().map(derive).collect()));
     }
 
-    /// What tells the cookies of `owner`, a rule or a route of one, from those of others that have the
-    /// same name; and from those of other clusters, which may stand before or behind this one.
+    /// A hash that distinguishes the cookies of `owner`, a rule or route, from same-named cookies
+    /// of other owners and of other clusters in the same proxy chain.
     pub fn scope(&self, owner: &str) -> u32 {
         stable_hash(self.salt, owner.as_bytes()) as u32
     }
 
-    /// Writes the value of the cookie called `cookie`; nothing when it cannot be sealed.
+    /// Writes the value of the cookie named `cookie`. Writes nothing if encryption fails.
     pub fn write(
         &self,
         out: &mut Vec<u8>,
@@ -133,8 +132,8 @@ impl CookieKeys {
         }
     }
 
-    /// What the `value` of the cookie called `cookie` says; `None`: none of these keys has sealed it for
-    /// that name, or where there are no keys, it is not well formed.
+    /// Decodes the `value` of the cookie named `cookie`. Returns `None` if it is malformed, or if
+    /// keys exist and none of them encrypted it for that name.
     pub fn read(&self, cookie: &[u8], value: &[u8]) -> Option<Placement> {
         let mut bytes = [0; SEALED];
         let length = Base64UrlUnpadded::decode(value, &mut bytes).ok()?.len();

@@ -1,4 +1,4 @@
-//! The way back: answers of a backend for a client.
+//! Rewrites backend response headers for the client.
 
 use super::super::connection_auth::is_proxy_login;
 use super::super::edits::{Edits, Values};
@@ -8,35 +8,35 @@ use super::super::message::{Framing, ResponseHead, Version};
 use super::super::sink::{FieldSink, HeadSink};
 use super::{named_by_connection, write_framing, write_via};
 
-/// What an answer goes on with, beside its head.
+/// The context needed to forward a response.
 #[derive(Clone, Copy)]
 pub struct ResponseHop<'a> {
     /// The client's version.
     pub version: Version,
-    /// Whether the client may ask again on its connection, as far as this proxy is concerned.
+    /// Whether the proxy is willing to keep the client connection open.
     pub keep_alive: bool,
-    /// Writes the time, as `Date` has it; for an answer that has none.
+    /// Writes the current time in `Date` format, for responses without that header.
     pub date: &'a dyn Fn(&mut Vec<u8>),
     /// Whether to add to `Via`.
     pub via: bool,
     /// Headers that filters added, such as a sticky cookie.
     pub added_fields: &'a HeaderList,
-    /// The route's changes.
+    /// The route's header edits.
     pub edits: &'a Edits,
-    /// The values of these.
+    /// The values for `edits`.
     pub values: Values<'a>,
 }
 
-/// What the client was told by [`write_response`].
+/// The framing that [`write_response`] announced to the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClientFraming {
-    /// How the body must be sent. A chunked one goes to a client of HTTP/1.0 without its chunks.
+    /// How the body must be sent. A chunked body is de-chunked for HTTP/1.0 clients.
     pub framing: Framing,
-    /// Whether the connection stays open behind it.
+    /// Whether the connection stays open after the response.
     pub keep_alive: bool,
 }
 
-/// Composes an answer for a client of HTTP/1.1 or 1.0, and says how its body goes on.
+/// Writes the response head for the client and returns how to send the body.
 pub fn write_response(
     out: &mut impl HeadSink,
     head: &ResponseHead<'_>,
@@ -62,7 +62,7 @@ pub fn write_response(
                 true
             }
             Role::ContentLength => {
-                // `Content_Length` says nothing of the body.
+                // `Content_Length` does not describe the body.
                 if field.name.eq_ignore_ascii_case("content-length") {
                     length = Some(field.value);
                 }
@@ -75,7 +75,7 @@ pub fn write_response(
             Role::Trailer => framing == Framing::Chunked,
             Role::HopByHop => is_proxy_login(field) && !named.has(place),
             Role::Via => !hop.via || interim,
-            // A backend is believed: whatever else it says of the answer passes.
+            // Backends are trusted, so all other end-to-end headers are forwarded.
             _ => !role.is_connection_specific() && !named.has(place),
         };
         if passes && !edits.replaces(field.name) {
@@ -88,7 +88,7 @@ pub fn write_response(
     }
 
     match (framing, length) {
-        // To HEAD, and with 304, it tells of the body that a GET would bring.
+        // In a HEAD or 304 response, the length describes the body that a GET would return.
         (Framing::None, Some(length)) if head.status != 204 && !switches => {
             if !length.is_empty() && length.iter().all(u8::is_ascii_digit) {
                 out.add("Content-Length", length);
@@ -96,7 +96,8 @@ pub fn write_response(
         }
         _ => write_framing(out, framing),
     }
-    // Elsewhere it only offers the backend's protocols, and some clients take that for an error.
+    // In other responses, `Upgrade` only advertises protocols, which some clients treat as an
+    // error.
     if upgrades {
         let stays = keep_alive || switches;
         let options: &[u8] = if stays { b"Upgrade" } else { b"Upgrade, close" };
@@ -119,7 +120,7 @@ pub fn write_response(
     ClientFraming { framing, keep_alive }
 }
 
-/// `Connection`, where the client would otherwise expect the opposite.
+/// Writes `Connection` if `keep_alive` differs from the default for `version`.
 pub(crate) fn write_connection(out: &mut impl FieldSink, version: Version, keep_alive: bool) {
     match (version, keep_alive) {
         (Version::Http11, true) | (Version::Http2, _) => {}

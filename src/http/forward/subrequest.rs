@@ -1,5 +1,4 @@
-//! What an authority is asked about a request before it goes on, and what is taken over from the
-//! answer.
+//! Builds the subrequest to an auth service and copies headers from its response.
 //!
 //! The auth service receives the request's own headers, as it does with nginx and Traefik. The
 //! exceptions are headers that frame a body, and headers with which a client could describe another
@@ -16,29 +15,29 @@ use super::super::sink::{FieldSink, HeadSink};
 use super::{Disclosure, RequestHop, named_by_connection, write_disclosure, write_field};
 use crate::http::client::Origin;
 
-/// What an authority is asked with, beside the request's own head.
+/// The context needed to build an auth subrequest.
 #[derive(Clone, Copy)]
 pub struct Subrequest<'a> {
-    /// Path and query to ask for.
+    /// The path and query to request from the auth service.
     pub target: &'a str,
-    /// The authority itself.
+    /// The host of the auth service.
     pub host: &'a str,
-    /// Where the request comes from.
+    /// The origin of the client request.
     pub origin: &'a Origin<'a>,
-    /// Its path in the normal form: an authority that decides by paths must not be led astray by
-    /// `/public/../private`.
+    /// The normalized request path, so that `/public/../private` cannot mislead an auth service
+    /// that decides by path.
     pub path: &'a str,
-    /// Its id.
+    /// The request ID.
     pub request_id: &'a str,
     /// Headers that state an identity. The client's copies are withheld.
     pub reserved: &'a [String],
-    /// The cookies that are kept from it, as from the backend; `None`: all pass.
+    /// The cookies to withhold, as for the backend. `None` forwards all cookies.
     pub hidden_cookies: Option<CookieFilter<'a>>,
     /// Whether to omit conditional and range headers; see [`has_conditions`].
     pub is_unconditional: bool,
 }
 
-/// All that there is to tell.
+/// The client headers that an auth service always receives.
 const TOLD: Disclosure = Disclosure {
     forwarded_for: true,
     forwarded_proto: true,
@@ -48,7 +47,7 @@ const TOLD: Disclosure = Disclosure {
     ..Disclosure::NONE
 };
 
-/// Composes the question about the request of `head`.
+/// Writes the auth subrequest for the client request `head`.
 pub fn write_subrequest(out: &mut impl HeadSink, head: &RequestHead<'_>, sub: &Subrequest<'_>) {
     out.start_request("GET", sub.target, None);
     out.add("Host", sub.host.as_bytes());
@@ -110,7 +109,7 @@ fn is_one_of(name: &str, names: &[String]) -> bool {
     names.iter().any(|known| same(name, known))
 }
 
-/// Writes those of `fields` that have one of these names.
+/// Writes the `fields` whose name is in `names`.
 pub fn copy_fields(out: &mut impl FieldSink, fields: &[Field<'_>], names: &[String]) {
     for field in fields.iter().filter(|field| is_one_of(field.name, names)) {
         out.add(field.name, field.value);

@@ -10,7 +10,7 @@ use super::*;
 const ID: &str = "0123456789abcdef0123456789abcdef";
 const DATE: &str = "Sun, 06 Nov 1994 08:49:37 GMT";
 
-/// How a request meets the proxy in a test.
+/// The peer and settings for a test request.
 struct Case {
     peer: &'static str,
     disclosure: Disclosure,
@@ -30,7 +30,7 @@ const EVERYTHING: Disclosure = Disclosure {
 };
 
 impl Case {
-    /// From a client itself.
+    /// A request directly from a client.
     fn direct(disclosure: Disclosure) -> Self {
         Self { peer: "203.0.113.9", disclosure, edits: Edits::default(), keep_alive: true }
     }
@@ -40,7 +40,7 @@ impl Case {
         Self { peer: "10.0.0.1", disclosure, edits: Edits::default(), keep_alive: true }
     }
 
-    /// The head that goes on for the one that `text` is, without the lines of `Host` and of the id.
+    /// The forwarded header lines for the request `text`, without `Host` and the request ID.
     fn send(&self, text: &str) -> Vec<String> {
         let lines = self.send_all(text);
         let own =
@@ -94,7 +94,7 @@ fn body(fields: &[Field<'_>]) -> Framing {
     }
 }
 
-/// Reads a head as the proxy would, in short. Lines of `text` end with `\n`.
+/// Parses a request head. Lines in `text` end with `\n` for brevity.
 fn with_request<T>(text: &str, then: impl FnOnce(&RequestHead<'_>) -> T) -> T {
     let text = format!("{}\r\n\r\n", text.replace('\n', "\r\n"));
     let mut fields = [httparse::EMPTY_HEADER; MAX_FIELDS];
@@ -248,7 +248,7 @@ fn a_client_that_forwarded_alone_tells_of_stands_in_both_lists() {
         Case::behind(EVERYTHING).send(text)[..2],
         ["X-Forwarded-For: 203.0.113.9, 10.0.0.1", "X-Forwarded-Proto: https"]
     );
-    // Nobody would find an element behind an open quote.
+    // An element appended after an unclosed quote could not be parsed.
     let text = "GET / HTTP/1.1\nHost: a\nForwarded: for=\"x, for=203.0.113.9";
     let told = Case::behind(Disclosure { forwarded: true, ..NOTHING }).send(text);
     assert_eq!(told, ["Forwarded: for=203.0.113.9;host=a;proto=http"]);
@@ -288,7 +288,7 @@ fn forwarded_begins_with_the_client_and_quotes_what_is_no_token() {
     let told = case.send("GET / HTTP/1.1\nHost: a.example:8080");
     assert_eq!(told, ["Forwarded: for=\"[2001:db8::9]\";host=\"a.example:8080\";proto=http"]);
 
-    // The peer speaks the older fields only; its own address is not what an application looks for.
+    // The peer sends only `X-Forwarded-*`. Applications need the client's address, not the peer's.
     let case = Case::behind(Disclosure { forwarded: true, ..NOTHING });
     let text = "GET / HTTP/1.1\nHost: a\nX-Forwarded-For: 203.0.113.9\nX-Forwarded-Proto: https";
     assert_eq!(case.send(text)[2], "Forwarded: for=203.0.113.9;host=a;proto=https");
@@ -355,7 +355,7 @@ fn framing_is_written_anew_and_once() {
         sent("POST / HTTP/1.1\nHost: a\nContent-Length: 1\nExpect: 100-Continue"),
         ["Content-Length: 1", "Expect: 100-continue"]
     );
-    // An empty body is told of where servers ask for it, or where the client did.
+    // A zero length is sent if servers require it or the client sent it.
     assert_eq!(sent("POST / HTTP/1.1\nHost: a"), ["Content-Length: 0"]);
     assert_eq!(sent("DELETE / HTTP/1.1\nHost: a\nContent-Length: 0"), ["Content-Length: 0"]);
     assert!(sent("DELETE / HTTP/1.1\nHost: a").is_empty());
@@ -396,7 +396,7 @@ fn edits_have_the_last_word_on_every_field() {
     );
 }
 
-/// Sends an answer on. Its `body` is told, as it depends on the request.
+/// Forwards a response. The caller supplies `body`, because it depends on the request.
 fn answer(
     text: &str,
     body: Framing,
@@ -481,7 +481,7 @@ fn each_version_is_told_whether_the_connection_stays() {
     assert_eq!(chunked(Version::Http11, true), (kept.to_owned(), Framing::Chunked, true));
     let closed = format!("{kept}|Connection: close");
     assert_eq!(chunked(Version::Http11, false), (closed, Framing::Chunked, false));
-    // Chunks mean nothing to the older version.
+    // HTTP/1.0 does not support chunked encoding.
     let close = "Connection: close".to_owned();
     assert_eq!(chunked(Version::Http10, true), (close, Framing::UntilClose, false));
 
@@ -497,7 +497,7 @@ fn without_a_body_the_length_is_the_backends_word_or_none() {
         let (lines, _) = answer(text, Framing::None, Version::Http11, true);
         lines.iter().skip(2).cloned().collect::<Vec<_>>()
     };
-    // To HEAD, with 304, and with an empty body.
+    // Responses to HEAD, 304 responses and empty bodies.
     assert_eq!(length("HTTP/1.1 200 OK\nDate: x\nContent-Length: 77"), ["Content-Length: 77"]);
     assert_eq!(length("HTTP/1.1 304 X\nDate: x\nContent-Length: 77"), ["Content-Length: 77"]);
     assert_eq!(length("HTTP/1.1 200 OK\nDate: x\nContent-Length: 0"), ["Content-Length: 0"]);

@@ -1,42 +1,42 @@
-//! What a request says of its call.
+//! The gRPC properties of a request.
 
 use std::time::Duration;
 
 use super::super::message::Field;
 use super::GrpcStatus;
 
-/// Most digits of a timeout.
+/// Maximum number of digits in `grpc-timeout`.
 const MOST_DIGITS: usize = 8;
 
-/// A request that is a call of gRPC.
+/// A gRPC call.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Call {
-    /// How long its client waits for the end of it; `None`: as long as it takes.
+    /// How long the client waits for the call to complete. `None` means no deadline.
     pub timeout: Option<Duration>,
 }
 
 impl Call {
-    /// By the fields of its request.
+    /// Reads the call's properties from the request headers.
     pub fn by(fields: &[Field<'_>]) -> Call {
         let timeout = fields.iter().find(|field| field.name.eq_ignore_ascii_case("grpc-timeout"));
         Call { timeout: timeout.and_then(|field| parse_timeout(field.value)) }
     }
 
-    /// Whether its client has given it up because its time was over, `after` its head came: the
-    /// client's clock began to run a little earlier.
+    /// Whether the client's deadline has expired `after` the headers arrived. Allows a margin,
+    /// because the client's timer started slightly earlier.
     pub fn has_run_out(&self, after: Duration) -> bool {
         const MOST_EARLY: Duration = Duration::from_secs(1);
         self.timeout.is_some_and(|timeout| after + (timeout / 10).min(MOST_EARLY) >= timeout)
     }
 
-    /// Whether its backend had time enough that it is to blame when none was left. Who waits for
-    /// milliseconds, as many do who ask several servers, must not take it from the others.
+    /// Whether the timeout is long enough to blame the backend for exceeding it. Clients with very
+    /// short deadlines, as in hedged calls, must not get a backend ejected for everyone else.
     pub fn is_patient(&self) -> bool {
         const LEAST: Duration = Duration::from_secs(1);
         self.timeout.is_none_or(|timeout| timeout >= LEAST)
     }
 
-    /// The status of HTTP by which to judge a backend that has answered with `status`.
+    /// The HTTP status used to evaluate the health of a backend that returned `status`.
     pub fn judge(&self, status: GrpcStatus) -> u16 {
         match status {
             GrpcStatus::DeadlineExceeded if !self.is_patient() => GrpcStatus::Cancelled.as_http(),
@@ -45,8 +45,8 @@ impl Call {
     }
 }
 
-/// Whether a `Content-Type` is that of gRPC, in whatever encoding: `application/grpc+proto`, but not
-/// `application/grpc-web`, which is a protocol of its own.
+/// Whether a `Content-Type` is gRPC with any encoding, such as `application/grpc+proto`.
+/// `application/grpc-web` is a different protocol and does not match.
 pub fn is_grpc(content_type: &[u8]) -> bool {
     const TYPE: &[u8] = b"application/grpc";
     content_type.split_at_checked(TYPE.len()).is_some_and(|(kind, rest)| {
@@ -54,8 +54,9 @@ pub fn is_grpc(content_type: &[u8]) -> bool {
     })
 }
 
-/// The value of `grpc-timeout`: up to eight digits and a unit, `1S`. `None`: it is none. So is zero,
-/// which no client sends; some servers take it for no timeout, and others for one that has passed.
+/// Parses `grpc-timeout`: up to 8 digits and a unit, such as `1S`. Returns `None` if the value is
+/// invalid or zero. Clients do not send zero, and servers disagree on whether it means no timeout
+/// or an expired one.
 pub fn parse_timeout(value: &[u8]) -> Option<Duration> {
     let (unit, digits) = value.split_last()?;
     if digits.len() > MOST_DIGITS || !digits.iter().all(u8::is_ascii_digit) {

@@ -1,7 +1,7 @@
-//! `grpc-message`, which is text of any characters in a field of ASCII.
+//! Percent-encoding for `grpc-message`, which carries Unicode text in an ASCII header.
 
-/// Writes `text` as the value of `grpc-message`: what is no plain ASCII, and `%`, byte by byte as
-/// `%E2`.
+/// Writes `text` as a `grpc-message` value, percent-encoding `%` and all bytes that are not
+/// printable ASCII.
 pub fn write_message(out: &mut Vec<u8>, text: &str) {
     const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
     for byte in text.bytes() {
@@ -15,8 +15,8 @@ pub fn write_message(out: &mut Vec<u8>, text: &str) {
     }
 }
 
-/// The text that a `grpc-message` has. What is no text of UTF-8 stands there as `\u{fffd}`; a `%`
-/// without two digits behind it is itself.
+/// Decodes a `grpc-message` value. Invalid UTF-8 becomes `\u{fffd}`, and a `%` that is not followed
+/// by two hex digits is kept.
 pub fn read_message(value: &[u8]) -> String {
     let digit = |at: usize| value.get(at).and_then(|byte| char::from(*byte).to_digit(16));
     let (mut text, mut at) = (Vec::with_capacity(value.len()), 0);

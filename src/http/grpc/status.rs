@@ -1,8 +1,8 @@
-//! The statuses of gRPC, and what they have to do with those of HTTP.
+//! gRPC status codes and their mapping to and from HTTP statuses.
 
 use super::super::message::Field;
 
-/// How a call has ended.
+/// The status code of a gRPC call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 #[expect(missing_docs, reason = "they are gRPC's own")]
@@ -27,7 +27,7 @@ pub enum GrpcStatus {
 }
 
 impl GrpcStatus {
-    /// All of them, by their number.
+    /// All statuses, indexed by code.
     pub const ALL: [GrpcStatus; 17] = [
         Self::Ok,
         Self::Cancelled,
@@ -48,12 +48,12 @@ impl GrpcStatus {
         Self::Unauthenticated,
     ];
 
-    /// Its number, which is sent.
+    /// The numeric code sent on the wire.
     pub const fn number(self) -> u8 {
         self as u8
     }
 
-    /// Its name, as gRPC writes it.
+    /// The canonical gRPC name.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Ok => "OK",
@@ -76,8 +76,7 @@ impl GrpcStatus {
         }
     }
 
-    /// The value of `grpc-status`. A number that gRPC does not know counts as UNKNOWN, as with its
-    /// clients.
+    /// Parses `grpc-status`. Unrecognized values map to UNKNOWN, as in gRPC clients.
     pub fn parse(value: &[u8]) -> GrpcStatus {
         let number = match value {
             [one @ b'0'..=b'9'] => one - b'0',
@@ -87,13 +86,13 @@ impl GrpcStatus {
         Self::ALL[usize::from(number)]
     }
 
-    /// The status that the head of an answer has, of a call that ended with it.
+    /// The status in the `grpc-status` field, if present.
     pub fn by(fields: &[Field<'_>]) -> Option<GrpcStatus> {
         let status = fields.iter().find(|field| field.name.eq_ignore_ascii_case("grpc-status"));
         status.map(|field| Self::parse(field.value))
     }
 
-    /// What a client makes of an answer with this status of HTTP that has none of gRPC: see
+    /// The status that a client infers from an HTTP response without `grpc-status`. See
     /// <https://github.com/grpc/grpc/blob/master/doc/http-grpc-status-mapping.md>.
     pub const fn of_http(status: u16) -> GrpcStatus {
         match status {
@@ -106,11 +105,12 @@ impl GrpcStatus {
         }
     }
 
-    /// What a refusal of ours becomes; `unheard`: no backend has had the request.
+    /// The gRPC status for a local error response. `unheard` means that no backend received the
+    /// request.
     ///
-    /// Clients send UNAVAILABLE again by themselves, so it is for what may go better at once. Who has
-    /// met a limit, or sent too much, gets RESOURCE_EXHAUSTED. A call that ran out of time gets
-    /// DEADLINE_EXCEEDED: its backend may have done what it was asked for.
+    /// Clients retry UNAVAILABLE automatically, so it is used when an immediate retry may succeed.
+    /// Exceeding a rate or size limit gives RESOURCE_EXHAUSTED. A timeout gives DEADLINE_EXCEEDED,
+    /// because the backend may have processed the call.
     pub const fn of_refusal(status: u16, unheard: bool) -> GrpcStatus {
         match status {
             413 | 414 | 429 | 431 => Self::ResourceExhausted,
@@ -121,7 +121,7 @@ impl GrpcStatus {
         }
     }
 
-    /// The status of HTTP that says the same of the server, as Google's APIs and Envoy have it.
+    /// The equivalent HTTP status, as mapped by Google APIs and Envoy.
     pub const fn as_http(self) -> u16 {
         match self {
             Self::Ok => 200,

@@ -27,7 +27,7 @@ fn a_call_that_ran_out_of_time_is_told_from_one_that_was_given_up() {
     assert!(!Call::default().has_run_out(ms(1_000_000)));
 }
 
-/// A client that waits for milliseconds could else take a backend from all others.
+/// Otherwise a client with a very short deadline could get a backend ejected for all clients.
 #[test]
 fn a_backend_is_to_blame_for_a_deadline_that_gave_it_a_second() {
     let judged = |timeout| Call { timeout }.judge(GrpcStatus::DeadlineExceeded);
@@ -98,7 +98,7 @@ fn a_status_is_found_in_the_head_or_in_the_trailers() {
     assert_eq!(GrpcStatus::by(&[field("grpc-status-details-bin", "5")]), None);
 }
 
-/// The document's own table, and what clients' retries make of refusals.
+/// Covers the mapping in the gRPC documentation, and the retry semantics of local errors.
 #[test]
 fn statuses_of_http_become_those_of_grpc() {
     use GrpcStatus::*;

@@ -1,16 +1,16 @@
-//! Floods: frames that cost their reader work and bring nothing.
+//! Protection against floods of HTTP/2 frames that cause work without making progress.
 //!
-//! Windows, pings and resets belong to requests and answers, and so their number goes with those. What
-//! a client sends of them beyond is taken out of an [`Allowance`], which work and time fill up again.
-//! CONTINUATION, empty DATA and compressed fields that grow large are counted by the `h2` library.
+//! Legitimate window updates, pings and resets are proportional to requests and responses. Such
+//! frames are charged to an [`Allowance`], which is refilled by responses and over time. The `h2`
+//! crate itself limits CONTINUATION frames, empty DATA frames and HPACK expansion.
 
 use std::time::{Duration, Instant};
 
 use super::PREFACE;
 
-/// Of every frame.
+/// Size of a frame header.
 const HEAD: usize = 9;
-/// What a RST_STREAM has behind it: why.
+/// Size of the error code in RST_STREAM.
 const CODE: usize = 4;
 
 const DATA: u8 = 0;
@@ -20,28 +20,28 @@ const SETTINGS: u8 = 4;
 const END_STREAM: u8 = 1;
 const PROTOCOL_ERROR: u32 = 1;
 
-/// Messages of gRPC and frames of WebSockets are longer.
+/// DATA frames below this size are charged. gRPC messages and WebSocket frames are not smaller.
 const TINY: u32 = 5;
-/// It may change the windows of all streams.
+/// SETTINGS is expensive, because it can change the window of every stream.
 const SETTINGS_COST: u32 = 10;
-/// Of a request that was reset for what was wrong with it.
+/// Cost of a request that the proxy resets.
 const REFUSAL_COST: u32 = 2;
-/// For a frame of an answer: windows of the stream and the connection, and pings that measure the way.
+/// Credit per response frame, covering stream and connection window updates and RTT pings.
 const EARNED: u32 = 8;
 const BYTES_PER_EARNED: u32 = 1024;
 
-/// What a frame says of itself before its content.
+/// The header of an HTTP/2 frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FrameHead {
-    /// Bytes of its content.
+    /// The payload length in bytes.
     pub length: u32,
-    /// Its type.
+    /// The frame type.
     pub kind: u8,
-    /// By its type.
+    /// The flags, whose meaning depends on the type.
     pub flags: u8,
-    /// Which stream it belongs to; 0: the connection.
+    /// The stream ID, or 0 for the connection.
     pub stream: u32,
-    /// Why it resets that, if it does.
+    /// The error code, if the frame is RST_STREAM.
     pub reset: Option<u32>,
 }
 
@@ -74,8 +74,8 @@ impl FrameHead {
         }
     }
 
-    /// What a client's frame takes out of its allowance; 0: it brings something, or is bounded by what
-    /// does.
+    /// The cost of a frame from the client. Frames that make progress, or are bounded by such
+    /// frames, are free.
     pub fn cost(self) -> u32 {
         match self.kind {
             DATA => u32::from(self.length < TINY && self.flags & END_STREAM == 0),
@@ -85,7 +85,7 @@ impl FrameHead {
         }
     }
 
-    /// What a frame that the client is sent gives back to its allowance, or takes.
+    /// How a frame sent to the client changes its allowance.
     pub fn answer(self) -> Answer {
         match self.kind {
             HEADERS => Answer::Earns(EARNED),
@@ -99,33 +99,33 @@ impl FrameHead {
 /// See [`FrameHead::answer`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// Work was done.
+    /// Useful work was done, which earns this credit.
     Earns(u32),
-    /// It has caused work for nothing.
+    /// The client caused wasted work, which costs this amount.
     Costs(u32),
 }
 
-/// Reads along with bytes, and sees the heads of the frames in them.
+/// Extracts frame headers from a byte stream.
 #[derive(Debug)]
 pub struct FrameHeads {
     head: [u8; HEAD + CODE],
     filled: usize,
-    /// Bytes before the next head.
+    /// Bytes to skip before the next frame header.
     skipped: usize,
 }
 
 impl FrameHeads {
-    /// Of a client, which begins with its preface.
+    /// A reader for client data, which starts with the connection preface.
     pub fn of_client() -> Self {
         FrameHeads { skipped: PREFACE.len(), ..Self::of_server() }
     }
 
-    /// Of a server.
+    /// A reader for server data.
     pub fn of_server() -> Self {
         FrameHeads { head: [0; HEAD + CODE], filled: 0, skipped: 0 }
     }
 
-    /// Hands `take` the head of each frame that begins in `bytes`, which follow what was read before.
+    /// Calls `take` for each frame header in `bytes`, which must continue the previous input.
     pub fn read(&mut self, mut bytes: &[u8], mut take: impl FnMut(FrameHead)) {
         loop {
             let skipped = self.skipped.min(bytes.len());
@@ -147,7 +147,7 @@ impl FrameHeads {
         }
     }
 
-    /// Bytes to read of the frame that has begun.
+    /// Bytes to collect of the current frame: its header, plus the error code for RST_STREAM.
     fn wanted(&self) -> usize {
         let is_reset =
             self.filled >= HEAD && self.head.starts_with(&[0, 0, CODE as u8, RST_STREAM]);
@@ -155,31 +155,31 @@ impl FrameHeads {
     }
 }
 
-/// How much of what brings nothing a client may still send.
+/// A client's remaining budget for unproductive frames.
 #[derive(Clone, Copy, Debug)]
 pub struct Allowance {
     left: u32,
-    /// When time last filled it up.
+    /// The time of the last time-based refill.
     filled: Instant,
 }
 
 impl Allowance {
-    /// Enough for a browser that gives up hundreds of requests at once.
+    /// Enough for a browser that cancels hundreds of requests at the same time.
     const MOST: u32 = 1000;
     const PER_SECOND: u128 = 100;
 
-    /// A whole one.
+    /// Creates a full allowance.
     pub fn new(now: Instant) -> Self {
         Allowance { left: Self::MOST, filled: now }
     }
 
-    /// Gives `amount` back for work that was done.
+    /// Credits `amount` for useful work.
     pub fn earn(&mut self, amount: u32) {
         self.left = self.left.saturating_add(amount).min(Self::MOST);
     }
 
-    /// Takes `amount` out of it; the clock is asked only when it is used up. `false`: that was more than
-    /// is left.
+    /// Deducts `amount` and returns whether the allowance covered it. The clock is read only when
+    /// the allowance runs out.
     pub fn spend(&mut self, amount: u32, now: impl FnOnce() -> Instant) -> bool {
         if self.left < amount {
             let now = now();
@@ -247,7 +247,7 @@ mod tests {
         }
         assert_eq!(cost(SETTINGS, 0, 0), SETTINGS_COST);
         let answer = |kind, length| head(kind, 0, length).answer();
-        // The windows and the ping of a client that answers every frame.
+        // Covers the window updates and ping of a client that reacts to every frame.
         assert!(matches!(answer(DATA, 1), Answer::Earns(3..)));
         assert_eq!(answer(RST_STREAM, 4), Answer::Costs(REFUSAL_COST));
     }
@@ -263,7 +263,7 @@ mod tests {
         assert!(!allowance.spend(1, at(5)));
         allowance.earn(3);
         assert!(allowance.spend(3, at(5)) && !allowance.spend(1, at(5)));
-        // A ping now and then goes on for ever.
+        // Occasional pings never exhaust the allowance.
         assert!((1..10_000).all(|second| allowance.spend(1, at(second * 1000))));
         let mut allowance = Allowance::new(began);
         allowance.earn(u32::MAX);

@@ -1,4 +1,4 @@
-//! Requests that came by HTTP/2 (RFC 9113, section 8.3.1).
+//! Validates HTTP/2 requests (RFC 9113, section 8.3.1).
 
 use ::http::header::{COOKIE, HOST};
 use ::http::request::Parts;
@@ -13,8 +13,8 @@ use super::super::partial;
 use super::super::request::{ControlFields, Target, host};
 use super::super::websocket;
 
-/// Joins the cookies that HTTP/2 lets clients send one by one: the other versions, and applications,
-/// know one field of them (RFC 9113, section 8.2.3).
+/// Joins multiple `Cookie` headers into one, as HTTP/1 and applications expect (RFC 9113, section
+/// 8.2.3).
 pub fn join_cookies(fields: &mut HeaderMap) {
     let mut all = fields.get_all(COOKIE).iter();
     if all.next().is_none() || all.next().is_none() {
@@ -26,7 +26,7 @@ pub fn join_cookies(fields: &mut HeaderMap) {
     }
 }
 
-/// What a CONNECT asks for beyond a connection (RFC 8441).
+/// The parameters of an extended CONNECT (RFC 8441).
 #[derive(Clone, Copy, Debug)]
 pub struct Tunnel<'b> {
     /// `:protocol`.
@@ -35,14 +35,13 @@ pub struct Tunnel<'b> {
     pub key: &'b str,
 }
 
-/// Reads the head of a request, as [`parse_request`](super::super::request::parse_request) does that
-/// of another version. `ended`: it has no body. `fields` is to be empty.
+/// Validates a request head, as [`parse_request`](super::super::request::parse_request) does for
+/// HTTP/1. `ended` means that the request has no body. `fields` must be empty.
 ///
-/// One that has a `tunnel` becomes what asks for the same by HTTP/1.1: a GET that offers to go over to
-/// another protocol.
+/// A request with a `tunnel` is converted to its HTTP/1.1 equivalent, a GET with `Upgrade`.
 ///
 /// # Errors
-/// It cannot be served. Only its own stream is concerned.
+/// The request is invalid. Only its stream is affected.
 pub fn read<'b>(
     parts: &'b Parts,
     tunnel: Option<Tunnel<'b>>,
@@ -55,7 +54,7 @@ pub fn read<'b>(
         (_, Some(tunnel)) if !tunnel.protocol.eq_ignore_ascii_case(websocket::PROTOCOL) => {
             return Err(HeadError::Protocol);
         }
-        // What follows is no body.
+        // The data that follows is tunneled, not a request body.
         (_, Some(_)) => ("GET", true),
         (method, None) => (method, ended),
     };
@@ -97,7 +96,7 @@ pub fn read<'b>(
     }
     let body = match declared(Version::Http2, fields)? {
         _ if ended => Framing::None,
-        // Its frames tell where it ends.
+        // END_STREAM delimits the body.
         None => Framing::Chunked,
         Some(body) => body,
     };
@@ -110,7 +109,7 @@ pub fn read<'b>(
         version: Version::Http2,
         fields,
         body,
-        // Its stream ends with it.
+        // A stream carries only one request.
         keep_alive: false,
         expects_continue: control.expects_continue,
         upgrade: tunnel.map(|_| websocket::PROTOCOL.as_bytes()),
@@ -119,7 +118,7 @@ pub fn read<'b>(
     })
 }
 
-/// What a request has said of itself that [`read`] refuses, for the log.
+/// Extracts what can be logged from a request that [`read`] rejected.
 pub fn read_partial(parts: &Parts) -> RequestHead<'_> {
     let named = || parts.headers.get(HOST).and_then(|host| host.to_str().ok());
     let host = parts.uri.authority().map(|authority| authority.as_str()).or_else(named);

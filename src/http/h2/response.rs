@@ -8,7 +8,7 @@ use super::super::grpc::is_grpc;
 use super::super::head::HeadLimits;
 use super::super::message::{Field, Framing, MAX_FIELDS, PROXY_FIELDS, ResponseHead, Version};
 
-/// What a response head does not say about itself.
+/// The stream state needed to interpret a response head.
 #[derive(Clone, Copy, Debug)]
 pub struct StreamState<'a> {
     /// The head ended the stream.

@@ -19,7 +19,7 @@ fn hop() -> LocalHop<'static> {
     }
 }
 
-/// The head's lines and the body, whose length the head must have told.
+/// Returns the header lines and the body, which must match the declared length.
 fn written(answer: &LocalResponse<'_>, hop: &LocalHop<'_>) -> (Vec<String>, String) {
     let mut out = Vec::new();
     let body = answer.write(&mut out, hop);
@@ -110,9 +110,9 @@ fn a_429_tells_of_its_limits_and_when_to_come_back() {
     assert_eq!(field(&answer, &limited, "RateLimit-Policy").as_deref(), Some(policy));
     let state = r#""we\"b";r=0;t=7;a=0;w=7, "day";r=9;t=999;a=9;w=999"#;
     assert_eq!(field(&answer, &limited, "RateLimit").as_deref(), Some(state));
-    // A bucket gives its next token long before it is full.
+    // A bucket has its next token long before it is full.
     assert_eq!(field(&answer, &limited, "Retry-After").as_deref(), Some("3"));
-    // A limit with something left holds nobody back.
+    // A limit with remaining quota does not affect the delay.
     let answer = LocalResponse::error(429, "rate_limited");
     assert_eq!(field(&answer, &limited, "Retry-After").as_deref(), Some("7"));
     let answer = LocalResponse::error(503, "full").retry_after(0);
@@ -151,12 +151,12 @@ fn a_users_page_stands_for_the_body_and_edits_for_fields() {
     assert_eq!(lines.iter().filter(|line| line.starts_with("Server")).count(), 1);
     assert!(lines.contains(&"Access-Control-Allow-Origin: edited".to_owned()));
     assert!(!lines.iter().any(|line| line.starts_with("Date")));
-    // What holds for the route's pages does not hold for a refusal.
+    // The route's caching policy does not apply to errors.
     assert!(lines.contains(&"Cache-Control: no-store".to_owned()));
 }
 
-/// The fault was: a route that took `WWW-Authenticate` out of what its backends say took it out of our
-/// own challenge too, and no browser asked for a password.
+/// A route that removes `WWW-Authenticate` from backend responses must not remove it from a local
+/// challenge, or browsers would not prompt for a password.
 #[test]
 fn edits_leave_what_an_answer_of_ours_needs() {
     let names =
@@ -196,7 +196,7 @@ fn edits_leave_what_an_answer_of_ours_needs() {
         assert!(lines.contains(&"Content-Type: application/grpc".to_owned()), "{lines:?}");
         assert_eq!(lines.iter().filter(|line| line.starts_with("Content-Type")).count(), 1);
     }
-    // The user's own answer, for which there is no other place to say so.
+    // Edits are the only way to set headers on a fixed response.
     let hop = LocalHop { edits: &setting, ..hop() };
     let location = field(&LocalResponse::fixed(302, "", b""), &hop, "Location");
     assert_eq!(location.as_deref(), Some("edited"));
@@ -233,7 +233,7 @@ fn a_client_of_grpc_is_refused_by_a_status_in_the_head() {
     let pushback = |answer: &LocalResponse<'_>| field(answer, &hop, "grpc-retry-pushback-ms");
     assert_eq!(pushback(&LocalResponse::error(413, "body_too_large")).as_deref(), Some("-1"));
     assert_eq!(pushback(&LocalResponse::error(403, "access_denied")), None);
-    // What a route answers by itself is no refusal.
+    // A route's own response is not converted to a gRPC error.
     let (lines, _) = written(&LocalResponse::redirect(308, b"/b"), &hop);
     assert_eq!(lines[0], "HTTP/1.1 308 Permanent Redirect");
 }

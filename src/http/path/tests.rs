@@ -2,7 +2,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// What a client may write, with everything that a path trips over.
+/// Generates raw paths from the fragments that cause edge cases.
 const WRITTEN: &str =
     "(/|//|a|b|api|\\.|\\.\\.|%2e|%2E|%61|%2F|%2f|%5c|;|%3b|%40|@|é|%25| |\\\\){0,12}";
 

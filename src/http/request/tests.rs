@@ -10,7 +10,7 @@ fn with<T>(bytes: &[u8], look: impl FnOnce(Result<Option<RequestHead<'_>>, HeadE
     look(parse_request(bytes, &mut FieldSpace::new(), &HeadLimits::default()))
 }
 
-/// Read whole, with more behind it, and asks for more at every cut.
+/// Checks that the head parses, also with trailing data, and that every prefix is incomplete.
 #[track_caller]
 fn read<T>(bytes: impl AsRef<[u8]>, look: impl FnOnce(RequestHead<'_>) -> T) -> T {
     let bytes = bytes.as_ref();
@@ -27,7 +27,7 @@ fn read<T>(bytes: impl AsRef<[u8]>, look: impl FnOnce(RequestHead<'_>) -> T) -> 
     })
 }
 
-/// Refused for the same reason whether the rest has come or not.
+/// Checks that the error is the same for partial and complete input.
 #[track_caller]
 fn refused(bytes: impl AsRef<[u8]>, error: HeadError) {
     let bytes = bytes.as_ref();
@@ -184,7 +184,7 @@ fn malformed_fields_are_refused() {
     refused("GET / HTTP/1.0\r\n\n", LineEnd);
 }
 
-/// httparse looks at many bytes at once where there are many, and at single ones at the end.
+/// httparse scans long input in blocks and the remainder byte by byte.
 #[test]
 fn control_bytes_are_found_wherever_they_are() {
     for byte in 0..=u8::MAX {
@@ -193,7 +193,8 @@ fn control_bytes_are_found_wherever_they_are() {
             long[at] = byte;
             let field = [b"GET / HTTP/1.1\r\nHost: a\r\nA: a", &long[..], b"a\r\n\r\n"].concat();
             let legal = byte == b'\t' || !byte.is_ascii_control();
-            // A line that a bare LF ends may go on as another field, but is refused by then.
+            // The text after a bare LF may parse as another field, but the request is still
+            // rejected.
             with(&field, |head| assert_eq!(matches!(head, Ok(Some(_))), legal, "{byte} at {at}"));
             let target = [b"GET /", &long[..], b" HTTP/1.1\r\nHost: a\r\n\r\n"].concat();
             let legal = byte.is_ascii_graphic() && byte != b'#';
@@ -286,7 +287,7 @@ fn a_client_waits_for_a_100_only_with_a_body_and_in_http11() {
     assert!(!read(get("Expect:\r\nContent-Length: 5\r\n"), expects));
     refused(get("Expect: 200-ok\r\nContent-Length: 5\r\n"), HeadError::Expectation);
     refused(get("Expect: 100-continue\r\nExpect: x\r\n"), HeadError::Expectation);
-    // It has no such thing, whatever it says.
+    // HTTP/1.0 has no expectations, so the header is ignored.
     assert!(!read("POST / HTTP/1.0\r\nExpect: x\r\nContent-Length: 5\r\n\r\n", expects));
     let http10 = "POST / HTTP/1.0\r\nExpect: 100-continue\r\nContent-Length: 5\r\n\r\n";
     assert!(!read(http10, expects));
@@ -352,7 +353,7 @@ fn limits_hold_to_the_byte_and_however_much_has_come() {
     read_fields(101, false);
 }
 
-/// So many of the client's, and some that proxies have added.
+/// Parses a head with `count` client fields, plus fields added by proxies.
 fn read_fields(count: usize, taken: bool) {
     for added in [0, 3, 28] {
         let by_proxies = "X-Forwarded-For: 1.2.3.4\r\n".repeat(added);
@@ -380,7 +381,7 @@ fn a_head_in_single_bytes_is_read_about_once_per_line() {
     assert_eq!(times, 102);
 }
 
-/// A legal head, and what it says.
+/// A valid head and its expected contents.
 #[derive(Clone, Debug)]
 struct Written {
     method: String,
@@ -406,7 +407,7 @@ impl Written {
 fn heads() -> impl Strategy<Value = Written> {
     let value = vec(prop_oneof![Just(b' '), Just(b'\t'), 0x21..=0x7e_u8, 0x80..=0xff_u8], 0..50)
         .prop_map(|value| value.trim_ascii().to_vec());
-    // The prefix keeps them from being names that mean something here.
+    // The prefix avoids names with special meaning.
     let fields = vec(("x-[!#$%&'*+.^_`|~0-9a-zA-Z-]{0,12}", value), 0..12);
     let (path, query) = ("/[!$-;=->@-~\u{a1}-\u{ff}]{0,40}", "[!$-~\u{a1}-\u{ff}]{0,20}");
     (

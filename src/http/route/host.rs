@@ -1,47 +1,47 @@
-//! The host of a route, and of a request.
+//! Host patterns and request hosts.
 
 use std::fmt;
 use std::io::Write;
 use std::net::Ipv6Addr;
 
-/// The longest name that a host can have (RFC 1035).
+/// Maximum length of a host name (RFC 1035).
 pub(super) const MAX_HOST: usize = 253;
 
-/// The host that a route is for: `example.com`, `*.example.com`, `[::1]`, each also with a port.
+/// The host of a route: `example.com`, `*.example.com` or `[::1]`, each with an optional port.
 ///
-/// Case and a dot at the end mean nothing, in a route as in a request. `*.` stands for one label or
-/// more, as for nginx, Envoy and the Gateway API, and not for none: `example.com` is a host of its
-/// own. Without a port, every port is meant: balancers are often reached through a mapped one.
+/// Case and a trailing dot are ignored, in routes and in requests. `*.` matches one or more labels,
+/// as in nginx, Envoy and the Gateway API, so it does not match `example.com` itself. A pattern
+/// without a port matches every port, because load balancers are often behind port mappings.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct HostPattern {
-    /// In lower case, without the dot at the end; of a wildcard what stands behind `*.`.
+    /// Lowercase, without a trailing dot. For a wildcard, the domain after `*.`.
     pub(super) name: String,
     pub(super) wildcard: bool,
     pub(super) port: Option<u16>,
 }
 
-/// Why a text names no host.
+/// Why a host pattern is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HostFault {
-    /// `https://example.com`, `example.com/api`.
+    /// A URL instead of a host: `https://example.com`, `example.com/api`.
     #[error("`{0}` is not just a host: omit the scheme, and put the path in `path_prefix`")]
     Url(String),
-    /// `*`, `api.*`, `*api.example.com`.
+    /// A misplaced wildcard: `*`, `api.*`, `*api.example.com`.
     #[error("`{0}`: `*` can only replace whole labels at the start, as in `*.example.com`")]
     Star(String),
-    /// `example.com:http`.
+    /// An invalid port: `example.com:http`.
     #[error("`{0}` has an invalid port: use a number from 1 to 65535")]
     Port(String),
-    /// `bücher.example`, which no browser sends.
+    /// A non-ASCII name such as `bücher.example`, which browsers never send.
     #[error("`{0}` is not ASCII: write the name as browsers send it, in the form `xn--…`")]
     NotAscii(String),
-    /// An empty label, or what no name has in it.
+    /// An empty label or an invalid character.
     #[error("`{0}` is not a valid host name")]
     Name(String),
 }
 
 impl HostPattern {
-    /// Reads `host` of a route.
+    /// Parses the `host` of a route.
     ///
     /// # Errors
     /// No request could have this host.
@@ -86,16 +86,16 @@ impl fmt::Display for HostPattern {
     }
 }
 
-/// The host of a request, spelled as a pattern is.
+/// The host of a request, normalized like a pattern.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RequestHost<'h> {
     pub(super) name: &'h str,
-    /// 0: one that no pattern has.
+    /// An invalid port is stored as 0, which no pattern has.
     port: Option<u16>,
 }
 
 impl<'h> RequestHost<'h> {
-    /// `None`: there is none, or it is longer than any name.
+    /// Returns `None` if the host is empty or too long.
     pub(super) fn read(host: &'h str, buffer: &'h mut [u8; MAX_HOST]) -> Option<Self> {
         let (name, port) = split_port(host);
         let port = port.filter(|port| !port.is_empty()).map(|port| port.parse().unwrap_or(0));
@@ -118,13 +118,13 @@ impl<'h> RequestHost<'h> {
         Some(RequestHost { name, port })
     }
 
-    /// What stands behind each dot, the longest first.
+    /// The parent domains, longest first.
     pub(super) fn parents(self) -> impl Iterator<Item = &'h str> {
         self.name.match_indices('.').map(move |(dot, _)| &self.name[dot + 1..])
     }
 
-    /// A client leaves out the port that its scheme implies, so that 80 and 443 are also meant
-    /// where there is none.
+    /// Whether the port matches `pattern`. Clients omit default ports, so a missing port matches
+    /// both 80 and 443.
     pub(super) fn has_port(self, pattern: Option<u16>) -> bool {
         match (pattern, self.port) {
             (None, _) => true,
@@ -134,7 +134,7 @@ impl<'h> RequestHost<'h> {
     }
 }
 
-/// Parts host and port; the colons of an IPv6 address belong to it.
+/// Splits host and port. Colons inside a bracketed IPv6 address are part of the host.
 pub(in super::super) fn split_port(host: &str) -> (&str, Option<&str>) {
     match host.rsplit_once(':') {
         Some((name, port)) if !port.contains(']') => (name, Some(port)),

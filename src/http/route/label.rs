@@ -1,19 +1,19 @@
-//! What a route without a name is called.
+//! Generates labels for unnamed routes.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
 use super::MatchPlan;
 
-/// The longest label, but for its digest.
+/// Maximum label length, excluding the digest.
 const MAX_LABEL: usize = 64;
 
 impl MatchPlan {
-    /// A name made from the match: `api.example.com/apiA`, `/apiA[GET,POST]`, `=/exact`,
-    /// `~^/v[0-9]+/`. Different matches have different names, the same one has it in every version.
+    /// A name derived from the match: `api.example.com/apiA`, `/apiA[GET,POST]`, `=/exact`,
+    /// `~^/v[0-9]+/`. Different matches have different names, and names are stable across versions.
     ///
-    /// A value of a header may be a secret and stays out of it: such a match, and a long one, ends
-    /// in a digest, as in `/apiA[x-canary]#5f2a90c1`.
+    /// Header values are omitted because they may be secret. A label for a header match, or a
+    /// truncated label, ends in a digest, as in `/apiA[x-canary]#5f2a90c1`.
     pub fn label(&self) -> String {
         let (sign, path) = self.path.signed();
         let host = self.host.as_ref().map(ToString::to_string).unwrap_or_default();
@@ -29,7 +29,7 @@ impl MatchPlan {
         if !conditions.is_empty() {
             let _ = write!(label, "[{}]", conditions.join(","));
         }
-        // An expression may itself look like one with conditions.
+        // A regex can itself look like a label with conditions.
         if cut || !headers.is_empty() || sign == "~" && !methods.is_empty() {
             let values: Vec<_> = headers.iter().map(|(_, values)| values.join("\0")).collect();
             let values = values.iter().map(String::as_str);
@@ -40,7 +40,7 @@ impl MatchPlan {
     }
 }
 
-/// FNV-1a, folded to 32 bits: the hash of the standard library may change with its version.
+/// FNV-1a, folded to 32 bits. The standard library's hash is not stable across versions.
 fn digest(text: &str) -> u64 {
     let hash = text.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)

@@ -1,4 +1,4 @@
-//! What a route asks of a request, from the words of a configuration.
+//! Route match conditions, parsed from the configuration.
 
 use std::cmp::Reverse;
 
@@ -7,39 +7,39 @@ use regex::bytes::{Regex, RegexBuilder};
 use super::super::path::{PathFault, comparable, normalize};
 use super::HostPattern;
 
-/// The most bytes that a regular expression may take compiled: enough for any path, and
-/// `(a{999}){999}` is a fault instead of an outage.
+/// Maximum compiled size of a regex. It is enough for any path, and makes `(a{999}){999}` a
+/// configuration error instead of an outage.
 const MAX_REGEX_SIZE: usize = 256 << 10;
 
-/// The most bytes that each thread keeps of an expression's states, which odd paths could fill.
+/// Maximum size of a regex's per-thread DFA cache, which unusual paths could fill.
 const MAX_REGEX_STATES: usize = 64 << 10;
 
-/// The `match` of a route. What is left out does not restrict it.
+/// The `match` of a route. Omitted conditions match every request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MatchPlan {
-    /// The host; `None`: every one, and none.
+    /// The host. `None` matches every request, even without a host.
     pub host: Option<HostPattern>,
     /// The path.
     pub path: PathPattern,
-    /// One of these, made by [`method`]; empty: any. `GET` means `HEAD` as well, where no route for that
-    /// takes the request.
+    /// The allowed methods, created by [`method`]. Empty allows all. `GET` also covers `HEAD`,
+    /// unless a route for `HEAD` matches.
     pub methods: Vec<String>,
-    /// All of these, made by [`header`]: a field of the name has exactly one of the values. Of
-    /// several fields with the name, any.
+    /// The required headers, created by [`header`]. For each entry, at least one field of that name
+    /// must equal one of the values.
     pub headers: Vec<(String, Vec<String>)>,
 }
 
-/// The path that a route is for, made by its constructors.
+/// The path condition of a route. Use the constructors to create one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum PathPattern {
     /// Every path, and the `*` of OPTIONS.
     #[default]
     Any,
-    /// This path alone.
+    /// Exactly this path.
     Exact(String),
-    /// The path and all below it; without a slash at the end.
+    /// This path and all paths below it. Stored without a trailing slash.
     Prefix(String),
-    /// What the expression finds something in.
+    /// Paths in which the regex finds a match.
     Regex(PathRegex),
 }
 
@@ -47,10 +47,10 @@ pub enum PathPattern {
 #[derive(Clone, Debug)]
 pub struct PathRegex(pub(super) Regex);
 
-/// Why a `match` is refused.
+/// Why a `match` is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MatchFault {
-    /// It is no path.
+    /// The path is invalid.
     #[error("`{text}` is not a valid path: {why}")]
     Path {
         /// As written.
@@ -58,10 +58,10 @@ pub enum MatchFault {
         /// What is wrong.
         why: PathFault,
     },
-    /// `/api/*`.
+    /// A path with an unsupported wildcard, such as `/api/*`.
     #[error("`{0}`: `*` is not a wildcard here; a prefix needs none, and a literal `*` is `%2A`")]
     Star(String),
-    /// It is no regular expression, or one with what takes unbounded time, like `(?=…)`.
+    /// The regex is invalid, or needs backtracking, like `(?=…)`.
     #[error("`{text}` is not a valid regular expression: {why}")]
     Regex {
         /// As written.
@@ -69,35 +69,35 @@ pub enum MatchFault {
         /// What is wrong.
         why: String,
     },
-    /// It is compared with the normal form, where such a character is encoded.
+    /// The regex has a non-ASCII character, which would be percent-encoded in a normalized path.
     #[error("`{0}` is not ASCII: write the character as it is sent, for example `%C3%A9` for é")]
     RegexNotAscii(String),
-    /// It has what no method has.
+    /// The method is not a valid token.
     #[error("`{0}` is not a valid method")]
     Method(String),
-    /// It has what no header's name has.
+    /// The header name is not a valid token.
     #[error("`{0}` is not a valid header name")]
     HeaderName(String),
-    /// A value with a control character, which no request has.
+    /// The header value has a control character, so it can never match.
     #[error("the value for the header `{0}` has a control character")]
     HeaderValue(String),
 }
 
 impl PathPattern {
-    /// This path alone. A slash at its end counts: `/api/` is another path than `/api`.
+    /// Matches exactly this path. A trailing slash is significant: `/api/` differs from `/api`.
     ///
     /// # Errors
-    /// It is no path, or has a `*` where others take one for a wildcard.
+    /// The path is invalid, or has a `*` that looks like a wildcard.
     pub fn exact(text: &str) -> Result<Self, MatchFault> {
         Ok(PathPattern::Exact(path(text)?))
     }
 
-    /// The path and all below it, by whole segments: `/api` takes `/api/v1` and not `/apiary`.
-    /// `/api/` means the same, and so also takes `/api`, as the Gateway API and Kubernetes' Ingress
-    /// have it. `/` is every path.
+    /// Matches the path and all paths below it, by whole segments: `/api` matches `/api/v1` but not
+    /// `/apiary`. `/api/` is equivalent and also matches `/api`, as in the Gateway API and
+    /// Kubernetes Ingress. `/` matches every path.
     ///
     /// # Errors
-    /// As those of [`PathPattern::exact`].
+    /// See [`PathPattern::exact`].
     pub fn prefix(text: &str) -> Result<Self, MatchFault> {
         let path = path(text)?;
         Ok(match path.trim_end_matches('/') {
@@ -106,18 +106,18 @@ impl PathPattern {
         })
     }
 
-    /// The paths in which the expression is found: without `^` and `$` anywhere, as in nginx and
-    /// Traefik. It sees the normal form, where `é` is `%C3%A9` and a space `%20`.
+    /// Matches paths against a regex, which is unanchored unless it uses `^` or `$`, as in nginx
+    /// and Traefik. It is applied to the normal form, where `é` is `%C3%A9` and a space is `%20`.
     ///
     /// # Errors
-    /// It is no regular expression, or a too large one, or could never be found.
+    /// The regex is invalid, too large or not ASCII.
     pub fn regex(text: &str) -> Result<Self, MatchFault> {
         if !text.is_ascii() {
             return Err(MatchFault::RegexNotAscii(text.to_owned()));
         }
         let built = regex_builder(text).build();
         built.map(|regex| PathPattern::Regex(PathRegex(regex))).map_err(|error| {
-            // The text is drawn above its last line.
+            // The earlier lines of the error only repeat the pattern.
             let why = error.to_string();
             let why = why.lines().last().unwrap_or_default();
             let why = why.strip_prefix("error: ").unwrap_or(why).to_owned();
@@ -139,7 +139,7 @@ impl PathPattern {
         }
     }
 
-    /// The sign of its kind, as nginx has it, and the text.
+    /// The nginx-style modifier for the pattern type, and the pattern text.
     pub(super) fn signed(&self) -> (&'static str, &str) {
         match self {
             PathPattern::Any => ("", "/"),
@@ -150,10 +150,10 @@ impl PathPattern {
     }
 }
 
-/// A method of a route. Methods have a case: `get` is taken for `GET`, a word of one's own is kept.
+/// Parses a route method. Standard methods are uppercased, and custom methods keep their case.
 ///
 /// # Errors
-/// No request could have it.
+/// The method is not a valid token.
 pub fn method(text: &str) -> Result<String, MatchFault> {
     const KNOWN: [&str; 9] =
         ["GET", "HEAD", "POST", "PUT", "DELETE", "CONNECT", "OPTIONS", "TRACE", "PATCH"];
@@ -164,10 +164,10 @@ pub fn method(text: &str) -> Result<String, MatchFault> {
     Ok(known.map_or(text, |known| known).to_owned())
 }
 
-/// A header of a route: its name in lower case, and the whole value, without white space around it.
+/// Parses a header condition into its lowercase name and trimmed value.
 ///
 /// # Errors
-/// No request could have it.
+/// The name or value is invalid.
 pub fn header(name: &str, value: &str) -> Result<(String, String), MatchFault> {
     if !is_token(name) {
         return Err(MatchFault::HeaderName(name.to_owned()));
@@ -180,7 +180,7 @@ pub fn header(name: &str, value: &str) -> Result<(String, String), MatchFault> {
 }
 
 impl MatchPlan {
-    /// Orders the routes of one path: the least comes first.
+    /// The sort key for routes with the same path. The lowest key has precedence.
     pub(super) fn precedence(&self, index: usize) -> (bool, Reverse<usize>, usize) {
         (self.methods.is_empty(), Reverse(self.headers.len()), index)
     }

@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 
 use super::{MatchPlan, PathPattern};
 
-/// The greater rank takes a request that both routes match. Routes that differ only in their order
-/// in the file are equal, unless they are regular expressions.
+/// If two routes match a request, the greater rank wins. Routes that differ only in their order in
+/// the file are equal, unless they are regular expressions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Rank {
     host: HostRank,

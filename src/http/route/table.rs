@@ -8,18 +8,18 @@ use super::super::message::RequestHead;
 use super::rank::Rank;
 use super::{MAX_REGEXES, MatchPlan, PathPattern};
 
-/// Routes are inserted in their precedence, and keep it wherever they meet.
+/// Routes must be inserted in order of precedence, which each list preserves.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PathTable {
     exact: HashMap<String, Vec<Conditions>>,
     regexes: Vec<(Regex, Conditions)>,
-    /// Every path is below the empty one.
+    /// The empty prefix matches every path.
     prefixes: HashMap<String, Vec<Conditions>>,
-    /// Segments of the longest prefix: so many look-ups cost a request at most, and one more.
+    /// Number of segments in the longest prefix. A request needs at most `deepest + 1` lookups.
     deepest: usize,
 }
 
-/// What a route asks beyond host and path.
+/// The conditions of a route other than host and path.
 #[derive(Clone, Debug)]
 pub(super) struct Conditions {
     pub(super) index: usize,
@@ -29,7 +29,7 @@ pub(super) struct Conditions {
 }
 
 impl PathTable {
-    /// `false`: there are too many regular expressions.
+    /// Adds a route. Returns `false` if there are too many regular expressions.
     pub(super) fn insert(&mut self, index: usize, plan: MatchPlan) -> bool {
         let rank = Rank::of(index, &plan);
         let MatchPlan { path, methods, headers, .. } = plan;
@@ -60,7 +60,7 @@ impl PathTable {
         exact().or_else(regex).or_else(|| self.find_prefix(head, path))
     }
 
-    /// Looks up the path cut off at each slash, the longest first.
+    /// Looks up each segment prefix of `path`, longest first.
     fn find_prefix(&self, head: &RequestHead<'_>, path: &str) -> Option<&Conditions> {
         if self.prefixes.is_empty() {
             return None;
@@ -78,7 +78,7 @@ impl PathTable {
 }
 
 impl Conditions {
-    /// Whether `method` is one of those that it asks for.
+    /// Whether the route explicitly lists `method`.
     pub(super) fn names(&self, method: &str) -> bool {
         self.methods.iter().any(|named| named == method)
     }

@@ -8,7 +8,7 @@ use super::*;
 
 mod reference;
 
-/// `match` in short: a host or nothing, then the path: `=/exact`, `~regex`, or a prefix.
+/// Parses a short `match`: an optional host, then `=/exact`, `~regex` or a prefix.
 fn plan(text: &str) -> MatchPlan {
     let at = text.find(['=', '~', '/']).unwrap();
     let host = (at > 0).then(|| HostPattern::parse(&text[..at]).unwrap());
@@ -32,7 +32,7 @@ impl MatchPlan {
         self
     }
 
-    /// Another value of the last header.
+    /// Adds an alternative value to the last header.
     fn or(mut self, value: &str) -> Self {
         self.headers.last_mut().unwrap().1.push(value.to_owned());
         self
@@ -60,7 +60,7 @@ fn router(plans: &[MatchPlan]) -> Router {
     Router::new(plans.to_vec()).unwrap()
 }
 
-/// The route, in its short form, that a GET takes.
+/// Asserts which route, in short form, a GET request selects.
 #[track_caller]
 fn leads(routes: &[&str], host: &str, path: &str, route: Option<&str>) {
     let plans: Vec<_> = routes.iter().map(|text| plan(text)).collect();
@@ -240,12 +240,12 @@ fn head_takes_the_route_of_get_unless_one_is_for_head() {
     assert_eq!(find(slice::from_ref(&get), "HEAD", "/a/b"), Some(0));
     assert_eq!(find(&[plan("/a"), get.clone()], "HEAD", "/a/b"), Some(1));
     assert_eq!(find(slice::from_ref(&get), "POST", "/a/b"), None);
-    // Wherever it stands.
+    // The position of the HEAD route does not matter.
     for own in [plan("/a/b"), plan("/")] {
         let both = [get.clone(), own.by("HEAD")];
         assert_eq!([find(&both, "HEAD", "/a/b"), find(&both, "GET", "/a/b")], [Some(1), Some(0)]);
     }
-    // It takes no request of this path.
+    // The HEAD route does not match this path.
     assert_eq!(find(&[get, plan("/c").by("HEAD")], "HEAD", "/a/b"), Some(0));
     assert_eq!(find(&[plan("/").by("HEAD")], "GET", "/"), None);
 }
@@ -374,7 +374,7 @@ fn a_label_is_as_unique_as_the_match_and_tells_no_value() {
     assert_eq!(labels.len(), plans.len());
     let one = plan("/a").with("a", "1").with("b", "2");
     assert_eq!(one.label(), plan("/a").with("b", "2").with("a", "1").label());
-    // Names of metrics and limits hang on it.
+    // Metric and limit names depend on this label.
     assert_eq!(plan("/a").with("x-canary", "1").label(), "/a[x-canary]#f1b9e1a7");
 }
 
@@ -459,7 +459,7 @@ proptest! {
         }
     }
 
-    /// Of the values that lead to a route, the most specific one counts.
+    /// If a route has several matches, the most specific one determines its precedence.
     #[test]
     fn a_route_with_several_matches_is_found_by_the_one_that_is_most_specific(
         routes in prop::collection::vec(prop::collection::vec(any_plan(), 1..4), 0..10),

@@ -6,20 +6,20 @@ use std::collections::HashMap;
 
 use super::{MatchPlan, PathPattern};
 
-/// Expressions that are found in every path.
+/// Regular expressions that match every path.
 const EVERYTHING: [&str; 9] = ["", "/", "^/", ".*", "^.*", "^/.*", "/.*", "^.*$", "^/.*$"];
 
-/// A route that is never taken.
+/// A route that is never selected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Unreachable {
-    /// Its index.
+    /// The index of the unreachable route.
     pub route: usize,
-    /// The index of the one that takes all its requests.
+    /// The index of the route that receives its requests.
     pub behind: usize,
 }
 
-/// Finds the routes of which another one takes every request: it has the same host and path, and
-/// asks for nothing more. So does an expression that takes every path, which comes before prefixes.
+/// Finds routes that are completely shadowed by another route with the same host and path and no
+/// additional conditions. A match-all regex also shadows prefixes, because it has precedence.
 pub fn unreachable(plans: &[MatchPlan]) -> Vec<Unreachable> {
     let mut places: HashMap<_, Vec<usize>> = HashMap::new();
     for (index, plan) in plans.iter().enumerate() {
@@ -51,7 +51,7 @@ fn rank(plan: &MatchPlan, index: usize) -> impl Ord + use<> {
     (kind, plan.precedence(index))
 }
 
-/// Whether `first` takes every method and header that `second` takes.
+/// Whether `first` accepts all methods and headers that `second` accepts.
 fn covers(first: &MatchPlan, second: &MatchPlan) -> bool {
     let methods = first.methods.is_empty()
         || !second.methods.is_empty() && second.methods.iter().all(|m| first.methods.contains(m));

@@ -1,4 +1,4 @@
-//! The rules of routing, written down as they are told: look at every route, sort what matches.
+//! A naive reference router: tests every route and sorts the matches.
 
 use std::cmp::Reverse;
 
