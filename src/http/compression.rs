@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   request ─ accepted, cross_site ─▶ coding ─┐
-//!   head of the answer ─ eligible, types ─────┴─▶ change ─▶ head for the client
+//!   response headers ─── eligible, types ─────┴─▶ change ─▶ head for the client
 //!                                                   └─ encoder ─▶ its body
 //! ```
 //!

@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!   content-type: application/grpc ─▶ is_grpc ─▶ Call { timeout }
-//!   head or trailers of the answer ─▶ GrpcStatus ─▶ log, metrics, retries, health of the backend
-//!   a refusal of ours              ─▶ GrpcStatus::of_refusal ─▶ "trailers only"
+//!   response headers or trailers   ─▶ GrpcStatus ─▶ log, metrics, retries, backend health
+//!   a local error                  ─▶ GrpcStatus::of_refusal ─▶ "trailers only"
 //! ```
 //!
 //! The protocol: <https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md>.

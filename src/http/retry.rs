@@ -1,8 +1,8 @@
 //! Which failures are retried, and the backoff between attempts.
 //!
 //! ```text
-//!   a try ─▶ answer                              ─▶ the client
-//!        └─▶ Failure ─ RetryPlan::allows ─ budget ─▶ another try, at another backend
+//!   send  ─▶ response                            ─▶ the client
+//!        └─▶ Failure ─ RetryPlan::allows ─ budget ─▶ next attempt, on another backend
 //! ```
 //!
 //! A request is retried only when that is safe. If no backend received it, any method can be

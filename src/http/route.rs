@@ -2,15 +2,14 @@
 //!
 //! The most specific route wins, regardless of the order in the file:
 //!
-//! 1. An exact host before a longer wildcard, before a shorter one, before no host; of one host, a
-//!    route with a port before one without. Routes of other hosts never take part. Those without a
-//!    host are for every host, also for one that has routes of its own of which none matches: what
-//!    a route does not name does not restrict it (so Traefik; nginx and Envoy answer 404 there,
-//!    which their users report as a surprise).
-//! 2. An exact path, then a regular expression, then the longer prefix (so nginx and the gateways
-//!    on Envoy: an expression is written to pick something out of a prefix).
-//! 3. A route with methods before one without, more headers before fewer, and then the order of the
-//!    file. Expressions are equal by path: their length says nothing.
+//! 1. By host: an exact host, then wildcards from longest to shortest, then no host. For the same
+//!    host, a route with a port comes first. Routes of other hosts are never considered. Routes
+//!    without a host apply to every host, including a host whose own routes do not match. Traefik
+//!    does the same, whereas nginx and Envoy return 404, which surprises their users.
+//! 2. By path: an exact path, then a regular expression, then the longest prefix. This follows
+//!    nginx and Envoy-based gateways, because a regex usually selects a subset of a prefix.
+//! 3. By conditions: a route with methods first, then more headers before fewer, then file order.
+//!    All regular expressions rank equally by path, regardless of their length.
 //!
 //! A request costs a few table lookups by host and prefix, regardless of the number of routes. Only
 //! regular expressions are tried in sequence, at most [`MAX_REGEXES`] per host.

@@ -1,7 +1,7 @@
 //! Encodes the backend of a sticky session in a cookie.
 //!
 //! ```text
-//!   with keys     | id of the key 1 | nonce 12 | placement 17, sealed | tag 16 |
+//!   with keys     | key ID 1        | nonce 12 | placement 17, encrypted | tag 16 |
 //!   without       | 0               | placement 17 |                               in base64url
 //! ```
 //!

@@ -1,23 +1,25 @@
-//! Texts with values of the request in them: where a redirect leads, and values of headers.
+//! Templates with request placeholders, for redirect targets and header values.
 //!
-//! | word | stands for |
+//! | Placeholder | Value |
 //! | --- | --- |
-//! | `{scheme}` | `http` or `https`, as the client came |
-//! | `{host}` | the host as the client wrote it; see below for its port |
-//! | `{path}` | the path as the client wrote it, without the query |
+//! | `{scheme}` | `http` or `https`, as used by the client |
+//! | `{host}` | the host as received; see below for its port |
+//! | `{path}` | the path as received, without the query |
 //! | `{query}` | the query with its `?`, or nothing |
 //! | `{client}` | the client's address |
-//! | `{identity}` | the name in its certificate, or nothing |
-//! | `{request_id}` | the request's id |
+//! | `{identity}` | the name in the client certificate, or nothing |
+//! | `{request_id}` | the request ID |
 //!
-//! `{{` and `}}` are braces. Behind `?x=1`, `{query}` brings a `&`, and behind a mere `?` nothing.
+//! `{{` and `}}` are literal braces. `{query}` starts with `&` after `?x=1`, and has no separator
+//! after a bare `?`.
 //!
-//! A port belongs to a scheme. So `{host}` has the client's port where the text keeps the client's
-//! scheme (`{scheme}://{host}`, or no URL at all), and loses it where the scheme changes:
-//! `https://{host}{path}` leads from `http://example.com:8080/a` to `https://example.com/a`. Where
-//! a port follows, as in `https://{host}:8443`, that one alone counts.
+//! A port is only meaningful for its scheme. `{host}` therefore includes the client's port if the
+//! template keeps the client's scheme (`{scheme}://{host}`, or not a URL), and omits it if the
+//! scheme changes: `https://{host}{path}` redirects `http://example.com:8080/a` to
+//! `https://example.com/a`. An explicit port, as in `https://{host}:8443`, replaces the client's
+//! port.
 //!
-//! No value brings a control character: they are written as `%0D`.
+//! Control characters in values are percent-encoded, such as `%0D`.
 
 use std::io::Write;
 use std::net::IpAddr;
@@ -25,65 +27,65 @@ use std::net::IpAddr;
 use super::path::{decode, encode, is_pchar, is_unreserved};
 use super::route::split_port;
 
-/// A text with words in braces, parsed once.
+/// A parsed template with placeholders in braces.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Template {
     parts: Vec<Part>,
     kind: Kind,
 }
 
-/// What the words stand for.
+/// The values of the placeholders.
 #[derive(Clone, Copy, Debug)]
 pub struct Values<'v> {
     /// `http` or `https`.
     pub scheme: &'v str,
-    /// As the client wrote it, with its port if it has one. Never empty in a redirect: for a
-    /// request without a host, the address that it came to.
+    /// The host as received, including any port. Never empty in a redirect: the local address is
+    /// used if the request has no host.
     pub host: &'v str,
-    /// As the client wrote it.
+    /// The path as received.
     pub path: &'v str,
-    /// Without its `?`; `None`: there is none.
+    /// The query without its `?`, if any.
     pub query: Option<&'v str>,
-    /// The client.
+    /// The client address.
     pub client: IpAddr,
-    /// Empty: the client has none.
+    /// The name in the client certificate, or empty.
     pub identity: &'v str,
-    /// The id.
+    /// The request ID.
     pub request_id: &'v str,
 }
 
-/// Why a text is no template.
+/// Why a template is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TemplateFault {
-    /// With the word that was probably meant.
+    /// An unknown placeholder.
     #[error("`{{{word}}}` is unknown: {}", remedy(.meant))]
     Unknown {
-        /// What stands in the braces.
+        /// The text between the braces.
         word: String,
-        /// What to write instead.
+        /// The suggested replacement.
         meant: Option<&'static str>,
     },
-    /// A brace without its other.
+    /// An unmatched brace.
     #[error("`{{` and `}}` must enclose a variable name; double them to get literal braces")]
     Brace,
-    /// A line end or the like.
+    /// A control character, such as a newline.
     #[error("control characters are not allowed")]
     Control,
-    /// `example.com{path}`, which a browser takes for a path.
+    /// The target is not a URL or path, like `example.com{path}`, which browsers treat as relative.
     #[error("a redirect needs a URL like `https://{{host}}{{path}}` or a path like `/new`")]
     NoUrl,
-    /// `https://{path}`: the client would say where the redirect leads.
+    /// The client could choose the host of the redirect, as in `https://{path}`.
     #[error("`{{{0}}}` cannot be used as the host")]
     NoHost(&'static str),
 }
 
-/// What the text is.
+/// What the template produces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Header,
-    /// A redirect to a host that the text names.
+    /// A redirect to a host that the template names.
     Url,
-    /// A redirect on the host that the client asked.
+    /// A redirect within the requested host.
     Path,
 }
 
@@ -93,25 +95,25 @@ enum Part {
     Scheme,
     Host(Port),
     Path,
-    /// What it brings along.
+    /// The query, with the separator that precedes it.
     Query(&'static str),
     Client,
     Identity,
     RequestId,
 }
 
-/// When `{host}` has the client's port.
+/// When `{host}` includes the client's port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Port {
     Always,
     Never,
-    /// Where the client came by this scheme.
+    /// Only if the client used this scheme.
     By(&'static str),
 }
 
 const WORDS: [&str; 7] = ["scheme", "host", "path", "query", "client", "identity", "request_id"];
 
-/// What other balancers call them.
+/// Placeholder names from other load balancers, and their equivalents here.
 const ALIASES: &[(&str, &str)] = &[
     ("uri", "`{path}{query}`"),
     ("url", "`{scheme}://{host}{path}{query}`"),
@@ -140,10 +142,10 @@ const ALIASES: &[(&str, &str)] = &[
 ];
 
 impl Template {
-    /// Reads the value of a header.
+    /// Parses a header value template.
     ///
     /// # Errors
-    /// A word is unknown, a brace is alone, or there is a control character.
+    /// The text has an unknown placeholder, an unmatched brace or a control character.
     pub fn parse(text: &str) -> Result<Self, TemplateFault> {
         if text.bytes().any(|byte| byte.is_ascii_control()) {
             return Err(TemplateFault::Control);
@@ -187,12 +189,12 @@ impl Template {
         Ok(Template { parts, kind: Kind::Header })
     }
 
-    /// Reads where a redirect leads. What it writes is a URI whatever the client sent, and leads to
-    /// no host that the text does not name: a path like `//evil.example` would be one to a browser,
-    /// and begins with one slash where it stands first.
+    /// Parses a redirect target. For any client input, the output is a valid URI on a host that the
+    /// template names. Leading slashes are merged, because browsers would treat a path such as
+    /// `//evil.example` as a host.
     ///
     /// # Errors
-    /// Also where the text leads nowhere, or the client would say to which host.
+    /// The template is invalid, is not a URL or path, or would let the client choose the host.
     pub fn parse_redirect(text: &str) -> Result<Self, TemplateFault> {
         let mut template = Template::parse(text)?;
         let host = match text.split_once("://") {
@@ -223,7 +225,7 @@ impl Template {
         Ok(template)
     }
 
-    /// Writes the text with these values.
+    /// Renders the template with `values`.
     pub fn write(&self, out: &mut Vec<u8>, values: &Values<'_>) {
         let start = out.len();
         for part in &self.parts {
@@ -239,7 +241,7 @@ impl Template {
                     write_uri(out, host, |byte| is_unreserved(byte) || b"[]:".contains(&byte));
                 }
                 Part::Path => {
-                    // `*` is the path of no URL.
+                    // `*` is not a valid URL path.
                     let path = if values.path.starts_with('/') { values.path } else { "/" };
                     write_uri(out, path, |byte| is_pchar(byte) || byte == b'/');
                 }
@@ -249,7 +251,7 @@ impl Template {
                         write_uri(out, query, |byte| is_pchar(byte) || b"/?".contains(&byte));
                     }
                 }
-                // A vector takes everything.
+                // Writing to a vector cannot fail.
                 Part::Client => _ = write!(out, "{}", values.client),
                 Part::Identity => self.write_text(out, values.identity),
                 Part::RequestId => self.write_text(out, values.request_id),
@@ -286,7 +288,7 @@ impl Port {
     }
 }
 
-/// Writes what is encoded already as it is, and encodes what is not `allowed`.
+/// Percent-encodes bytes that are not `allowed`, keeping existing escapes.
 fn write_uri(out: &mut Vec<u8>, text: &str, allowed: impl Fn(u8) -> bool) {
     let bytes = text.as_bytes();
     for (at, &byte) in bytes.iter().enumerate() {
@@ -304,7 +306,7 @@ fn is_scheme(text: &str) -> bool {
             && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte))
 }
 
-/// The port that a host has between these texts.
+/// The port rule for a `{host}` between the texts `before` and `behind`.
 fn port(before: &str, behind: &str) -> Port {
     let url = before.rsplit_once("://").filter(|(_, host)| !host.contains(['/', '?', '#']));
     match url.map(|(scheme, _)| scheme.to_ascii_lowercase()) {
@@ -328,7 +330,7 @@ fn find_word(text: &str) -> Result<&'static str, TemplateFault> {
     Err(TemplateFault::Unknown { word: text.to_owned(), meant: alias.or(near) })
 }
 
-/// Levenshtein's: how many letters to change, add or leave out.
+/// The Levenshtein edit distance.
 fn distance(one: &str, other: &str) -> usize {
     let mut row: Vec<usize> = (0..=other.len()).collect();
     for (i, a) in one.bytes().enumerate() {

@@ -1,19 +1,19 @@
-//! Going over to another protocol (RFC 9110, section 7.8): the client offers some, and the backend
-//! chooses of these.
+//! Protocol upgrades (RFC 9110, section 7.8): the client offers protocols and the backend selects
+//! among them.
 
 use std::iter::once;
 
 use super::head::{elements, is_token_byte};
 use super::message::{Field, RequestHead, ResponseHead};
 
-/// The protocols that a backend was offered, as a list.
+/// The comma-separated protocols offered to a backend.
 #[derive(Debug)]
 pub struct Offer(Box<[u8]>);
 
 impl Offer {
-    /// What a backend is offered with this head; `None`: nothing.
+    /// The protocols offered to the backend for this request, if any.
     pub fn of(head: &RequestHead<'_>) -> Option<Offer> {
-        // By HTTP/2 there is but this one, and no field.
+        // An HTTP/2 request offers only this protocol and has no `Upgrade` header.
         let first = head.upgrade?;
         let protocols: Vec<&[u8]> = once(first).chain(offered(head.fields).skip(1)).collect();
         Some(Offer(protocols.join(&b","[..]).into()))
@@ -24,8 +24,8 @@ impl Offer {
         elements(&self.0).any(|protocol| protocol.eq_ignore_ascii_case(b"websocket"))
     }
 
-    /// Whether the answer, a 101, says what it goes over to, and nothing that was not offered. HTTP/1.1 may
-    /// go on above it, as above TLS (RFC 2817, section 3.3).
+    /// Whether a 101 response names a protocol, and only offered ones. HTTP/1.1 may be layered on
+    /// top, as with TLS (RFC 2817, section 3.3).
     pub fn allows(&self, answer: &ResponseHead<'_>) -> bool {
         let is_offered = |protocol: &[u8]| {
             elements(&self.0).any(|offered| offered.eq_ignore_ascii_case(protocol))
@@ -36,13 +36,13 @@ impl Offer {
     }
 }
 
-/// The protocols that a backend may be asked to go over to, in the client's order: it chooses one.
+/// The protocols that may be offered to a backend, in the client's order.
 pub(super) fn offered<'b>(fields: &[Field<'b>]) -> impl Iterator<Item = &'b [u8]> {
     upgrades(fields).filter(may_be_offered)
 }
 
-/// Whether a backend may be asked to go over to `protocol`. Not to another version of HTTP: the
-/// requests in such a tunnel would pass without being looked at.
+/// Whether `protocol` may be offered to a backend. Other HTTP versions may not, because requests in
+/// such a tunnel would bypass all checks.
 pub(super) fn may_be_offered(protocol: &&[u8]) -> bool {
     let name = protocol.split(|byte| *byte == b'/').next().unwrap_or_default();
     !name.is_empty()
@@ -50,7 +50,7 @@ pub(super) fn may_be_offered(protocol: &&[u8]) -> bool {
         && ![&b"h2c"[..], b"h2", b"http"].iter().any(|http| name.eq_ignore_ascii_case(http))
 }
 
-/// All that the `Upgrade` fields name.
+/// All protocols listed in `Upgrade` headers.
 fn upgrades<'b>(fields: &[Field<'b>]) -> impl Iterator<Item = &'b [u8]> {
     let upgrades = fields.iter().filter(|field| field.name.eq_ignore_ascii_case("upgrade"));
     upgrades.flat_map(|field| elements(field.value)).filter(|protocol| !protocol.is_empty())

@@ -1,4 +1,4 @@
-//! `auth:` as configured: who judges a request before it goes on.
+//! The `auth:` configuration: how requests are authenticated before forwarding.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -7,19 +7,19 @@ use std::time::Duration;
 use crate::auth::Users;
 use crate::upstream::PoolPlan;
 
-/// Who judges the requests of a route.
+/// The authentication settings of a route.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AuthPlan {
-    /// By what.
+    /// The authentication method.
     pub by: AuthMethod,
-    /// Preflights of CORS pass, for browsers send them without credentials.
+    /// Whether to allow CORS preflight requests, which browsers send without credentials.
     pub allow_preflight: bool,
-    /// Backends do not get the `Authorization` of clients.
+    /// Whether to withhold the client's `Authorization` header from backends.
     pub hide_credentials: bool,
 }
 
 impl AuthPlan {
-    /// Fields of an authority's answer that backends get, and clients must not write.
+    /// The auth service's response headers that are sent to backends. Clients may not set them.
     pub fn backend_headers(&self) -> &[String] {
         match &self.by {
             AuthMethod::Basic { .. } => &[],
@@ -28,47 +28,47 @@ impl AuthPlan {
     }
 }
 
-/// No number in it is without an order.
+/// Equality is total, because no float in the plan can be NaN.
 impl Eq for AuthPlan {}
 
-/// By what requests are judged.
+/// How requests are authenticated.
 #[derive(Clone, Debug, PartialEq)]
 pub enum AuthMethod {
-    /// Name and password.
+    /// HTTP Basic authentication.
     Basic {
-        /// What they are for, as browsers show it.
+        /// The realm that browsers display.
         realm: String,
-        /// Who is let in.
+        /// The allowed users.
         file: Arc<UserFile>,
     },
-    /// What another server says.
+    /// A subrequest to an external auth service.
     Forward(Box<ForwardPlan>),
 }
 
-/// A file of users, as it was read.
+/// A loaded user file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UserFile {
-    /// Where it is.
+    /// The path of the file.
     pub path: PathBuf,
-    /// What it held.
+    /// The users in the file.
     pub users: Users,
 }
 
-/// An authority that is asked about each request.
+/// An auth service that is queried for each request.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ForwardPlan {
-    /// Its addresses.
+    /// The addresses of the service.
     pub pool: PoolPlan,
-    /// As `Host` names it.
+    /// The `Host` header of the subrequest.
     pub host: String,
-    /// Path and query.
+    /// The path and query of the subrequest.
     pub target: String,
-    /// For its whole answer.
+    /// Timeout for the complete response.
     pub timeout: Duration,
-    /// Fields of its answer that backends get.
+    /// The response headers to copy to the backend request.
     pub backend_headers: Vec<String>,
-    /// Fields of its answer that clients get, with that of the backend.
+    /// The response headers to add to the backend's response to the client.
     pub client_headers: Vec<String>,
-    /// The field of its answer that names the user.
+    /// The response header that contains the user name.
     pub user_header: Option<String>,
 }

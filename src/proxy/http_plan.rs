@@ -1,16 +1,16 @@
-//! An HTTP rule as configured: its routes, what they match, and where requests go.
+//! The configuration of an HTTP rule: its routes, their matches and their actions.
 //!
 //! ```text
-//! RulePlan ─ pool            serves what no route takes; without backends: 404
+//! RulePlan ─ pool            serves unrouted requests; without backends: 404
 //!   └ HttpPlan
 //!       ├ options            one for the rule, and one resolved for each route
 //!       ├ rate_limits        for all requests of the rule
 //!       └ routes ─ matches → action: Forward(groups of backends) | Redirect | Respond
 //! ```
 //!
-//! Settings of the rule (balancing, checks, timeouts, `http:`) hold for a route that has none of its
-//! own, and are filled in here already. Guards (limits, access, authorization) of the rule hold for
-//! all its routes, and those of the route hold as well.
+//! A route inherits the rule's settings (balancing, checks, timeouts, `http:`) unless it overrides
+//! them, and the plan contains the resolved values. The rule's limits, access control and
+//! authorization apply to all its routes, in addition to each route's own.
 
 mod sticky;
 
@@ -30,31 +30,31 @@ use crate::upstream::PoolPlan;
 
 pub use sticky::{CookiePlan, StickyPlan};
 
-/// What a rule with `protocol: http` has beyond others. The rule's own pool serves what no route
-/// takes; where it has no backends, that is answered with 404.
+/// The settings specific to a rule with `protocol: http`. Unrouted requests go to the rule's own
+/// pool, or get a 404 if it has no backends.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct HttpPlan {
-    /// `http:`, for requests that no route takes and for what precedes the choice of a route.
+    /// The `http:` options for unrouted requests, and for processing before a route is selected.
     pub options: HttpOptions,
-    /// Requests per second, over all routes; a request that one of them refuses takes from none.
+    /// Request rate limits across all routes. A request that one limit rejects is charged to none.
     pub rate_limits: Vec<RequestLimitPlan>,
-    /// Peers whose word about a client's address is believed.
+    /// The peers that are trusted to report the client address.
     pub trusted_proxies: Vec<IpNet>,
-    /// Changes to what the rule's own backends get. Each route has them joined with its own.
+    /// Request header edits for the rule's own backends. Each route's edits already include them.
     pub request_headers: HeaderEdits,
-    /// Changes to what clients get of the rule's own backends, and where no route is found. Each
-    /// route has them joined with its own.
+    /// Response header edits for the rule's own backends and for unrouted requests. Each route's
+    /// edits already include them.
     pub response_headers: HeaderEdits,
-    /// Whole segments that are taken off the path for the rule's own backends.
+    /// The path segments to strip for the rule's own backends.
     pub strip_prefix: Option<String>,
-    /// What is put in their place; only with `strip_prefix`.
+    /// The replacement for the stripped prefix. Requires `strip_prefix`.
     pub rewrite_prefix: Option<String>,
-    /// In the order of the file.
+    /// The routes, in file order.
     pub routes: Vec<RoutePlan>,
 }
 
 impl HttpPlan {
-    /// The pools of all routes; the rule's own is not among them.
+    /// The pools of all routes, excluding the rule's own pool.
     pub fn pools(&self) -> impl Iterator<Item = &PoolPlan> {
         self.routes.iter().flat_map(|route| route.action.groups()).map(|group| &group.pool)
     }
@@ -63,40 +63,40 @@ impl HttpPlan {
 /// `http:`, `error_pages:`, `retries:`, `sticky:`, `auth:` and `compression:`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct HttpOptions {
-    /// Backends get the path in its normal form instead of as the client wrote it.
+    /// Whether backends receive the normalized path instead of the original.
     pub normalize_path: bool,
-    /// Connections to backends serve further requests.
+    /// Whether backend connections are reused.
     pub reuse_backends: bool,
-    /// Longest body of a request, bytes; `None`: any.
+    /// Maximum request body size in bytes. `None` means unlimited.
     pub max_body: Option<u64>,
     /// Limit on request headers, in bytes. Above the default, it also raises the limits on the request
     /// target, response headers and trailers.
     pub max_header: usize,
-    /// For a head to arrive whole, from its first byte.
+    /// Timeout for receiving the complete request headers, measured from their first byte.
     pub header_timeout: Duration,
-    /// For a request from its head to the end of its answer; zero: no end.
+    /// Timeout from the request headers to the end of the response. Zero disables it.
     pub request_timeout: Duration,
-    /// For an answer to begin once the request was sent; zero: no end.
+    /// Timeout for the response to start after the request was sent. Zero disables it.
     pub first_byte_timeout: Duration,
-    /// For the next request to begin; zero: a connection carries one request.
+    /// Idle timeout between requests. Zero allows only one request per connection.
     pub keep_alive: Duration,
-    /// Requests at once on one connection of HTTP/2.
+    /// Maximum concurrent requests per HTTP/2 connection.
     pub max_streams: u32,
-    /// `TRACE`, where it is served; it is refused otherwise.
+    /// Methods that are rejected unless listed here. This applies to `TRACE`.
     pub allow_methods: Vec<String>,
-    /// What refusals look like; shared, for a rule may have thousands of routes.
+    /// Custom error pages. Shared, because a rule may have thousands of routes.
     pub error_pages: Arc<ErrorPages>,
-    /// What backends are told of clients.
+    /// The headers that describe the client to backends.
     pub disclosure: Disclosure,
-    /// Other tries behind one that has failed; `None`: none.
+    /// The retry policy. `None` disables retries.
     pub retries: Option<Arc<RetryPlan>>,
-    /// Which answers are coded for clients that take a coding; `None`: none.
+    /// Response compression. `None` disables it.
     pub compression: Option<Arc<CompressionPlan>>,
-    /// What binds clients to their backends; `None`: nothing.
+    /// Sticky sessions. `None` disables them.
     pub sticky: Option<StickyPlan>,
-    /// Who judges requests; `None`: nobody.
+    /// Authentication. `None` disables it.
     pub auth: Option<Arc<AuthPlan>>,
-    /// Fields that backends believe and clients must not write; those of clients go.
+    /// Headers that backends trust. They are removed from client requests.
     pub reserved_headers: Arc<Vec<String>>,
 }
 
@@ -129,84 +129,84 @@ impl Default for HttpOptions {
 pub struct RoutePlan {
     /// Unique in the rule, without `/`: metrics and commands write `rule/route`.
     pub name: String,
-    /// The requests that it takes.
+    /// The requests that the route matches.
     pub matches: RouteMatch,
-    /// What they get.
+    /// How matching requests are handled.
     pub action: RouteAction,
-    /// Whole segments that are taken off the path before it goes to a backend.
+    /// The path segments to strip before forwarding.
     pub strip_prefix: Option<String>,
-    /// What is put in their place; only with `strip_prefix`.
+    /// The replacement for the stripped prefix. Requires `strip_prefix`.
     pub rewrite_prefix: Option<String>,
-    /// Changes to what backends get.
+    /// Request header edits.
     pub request_headers: HeaderEdits,
-    /// Changes to what clients get.
+    /// Response header edits.
     pub response_headers: HeaderEdits,
-    /// Requests per second, besides those of the rule.
+    /// Request rate limits, in addition to the rule's.
     pub rate_limits: Vec<RequestLimitPlan>,
-    /// Requests at once, besides those of the rule.
+    /// Concurrency limits, in addition to the rule's.
     pub caps: CapsPlan,
-    /// For requests that find that many there.
+    /// The queue for requests over the concurrency limits.
     pub queue: CapQueuePlan,
-    /// Bytes per second, besides those of the rule; those of backends are in their pools, too.
+    /// Bandwidth limits, in addition to the rule's. Per-backend limits also appear in the pools.
     pub bandwidth: BandwidthPlan,
-    /// Who must be let in here as well as by the rule.
+    /// Access control, in addition to the rule's.
     pub access: AccessPlan,
-    /// By identity, besides that of the rule; `None`: every client.
+    /// Authorization by identity, in addition to the rule's. `None` allows every client.
     pub authorization: Option<AuthorizationPlan>,
-    /// Those of the rule, with the route's own in their place.
+    /// The rule's options with the route's overrides applied.
     pub options: HttpOptions,
 }
 
-/// What a request must have, all of it. An empty list asks for nothing.
+/// The conditions of a route, all of which must match. An empty list matches every request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct RouteMatch {
-    /// One of these, in lower case, exact or `*.example.com`.
+    /// Matches any of these lowercase hosts, exact or like `*.example.com`.
     pub hosts: Vec<String>,
-    /// One of these.
+    /// Matches any of these paths.
     pub paths: Vec<PathMatch>,
-    /// One of these.
+    /// Matches any of these methods.
     pub methods: Vec<String>,
-    /// All of these, names in lower case, each with one of its exact values.
+    /// Requires all of these headers, each with one of its exact values. Names are lowercase.
     pub headers: Vec<(String, Vec<String>)>,
 }
 
-/// What the path must be.
+/// A condition on the request path.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum PathMatch {
-    /// This.
+    /// Exactly this path.
     Exact(String),
-    /// This, or below it by whole segments.
+    /// This path or any path below it, by whole segments.
     Prefix(String),
-    /// A text in which this regular expression finds something.
+    /// Any path in which this regular expression finds a match.
     Regex(String),
 }
 
-/// What the requests of a route get.
+/// How a route handles its requests.
 #[derive(Clone, Debug, PartialEq)]
 pub enum RouteAction {
-    /// A backend's answer. At least one group; by weight, each of them with backends.
+    /// Forward to a group selected by weight. There is at least one group, and each has backends.
     Forward(Vec<Group>),
-    /// Another address.
+    /// Return a redirect.
     Redirect {
-        /// May hold `{scheme}`, `{host}`, `{path}`, `{query}`, `{client}`, `{identity}` and
-        /// `{request_id}`.
+        /// The target. May contain `{scheme}`, `{host}`, `{path}`, `{query}`, `{client}`,
+        /// `{identity}` and `{request_id}`.
         to: String,
         /// 301, 302, 303, 307 or 308.
         status: u16,
     },
-    /// A fixed answer.
+    /// Return a fixed response.
     Respond {
         /// 200 to 599.
         status: u16,
-        /// May be empty.
+        /// The response body; may be empty.
         body: String,
-        /// Of the body.
+        /// The `Content-Type` of the body.
         content_type: String,
     },
 }
 
 impl RouteAction {
-    /// Those that requests are forwarded to; none where they are answered here.
+    /// The backend groups. Empty for redirects and fixed responses.
     pub fn groups(&self) -> &[Group] {
         match self {
             RouteAction::Forward(groups) => groups,
@@ -215,24 +215,24 @@ impl RouteAction {
     }
 }
 
-/// Some backends of a route, with their share of its requests.
+/// A group of backends with a weighted share of a route's requests.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Group {
-    /// Share relative to the other groups; 0 takes none.
+    /// The share relative to the other groups. A group with weight 0 receives no requests.
     pub weight: u32,
-    /// Its `rule` is `rule/route`, and `rule/route#2` for the second group: health, load and caps
-    /// are known by it.
+    /// The group's pool. Its `rule` is `rule/route`, or `rule/route#2` for the second group, and is
+    /// the key for health, load and concurrency limits.
     pub pool: PoolPlan,
 }
 
-/// Changes to the fields of a head: first `remove`, then `set`, then `add`. Values may hold what
-/// [`RouteAction::Redirect`] may.
+/// Header edits, applied in the order `remove`, `set`, `add`. Values may contain the same
+/// placeholders as [`RouteAction::Redirect`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HeaderEdits {
-    /// Replace all fields of their name.
+    /// Headers that replace all existing headers of the same name.
     pub set: Vec<(String, String)>,
-    /// Stand beside others of their name.
+    /// Headers that are added to existing headers of the same name.
     pub add: Vec<(String, String)>,
-    /// Names that go.
+    /// The names of headers to remove.
     pub remove: Vec<String>,
 }

@@ -1,19 +1,19 @@
-//! What has become of the retries of a rule.
+//! Counters for the retry outcomes of a rule.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// What a retry has come to.
+/// The outcome of a retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RetryResult {
-    /// An answer that is no failure.
+    /// The retry succeeded.
     Ok,
-    /// It has failed as the try before.
+    /// The retry also failed.
     Failed,
-    /// It was not made: the pool's budget was used up.
+    /// The retry was skipped because the pool's budget was exhausted.
     NoBudget,
 }
 
-/// Counts by result. All workers write to them, but only while something fails.
+/// Counts by result. All workers share them, but they are only written when requests fail.
 #[derive(Debug, Default)]
 pub(crate) struct RetryCounts([AtomicU64; 3]);
 
@@ -22,7 +22,7 @@ impl RetryCounts {
         self.0[result as usize].fetch_add(1, Relaxed);
     }
 
-    /// Each result with its count, as metrics have it.
+    /// The metric label and count of each result.
     pub(crate) fn all(&self) -> [(&'static str, u64); 3] {
         let names = ["ok", "failed", "no_budget"];
         std::array::from_fn(|index| (names[index], self.0[index].load(Relaxed)))

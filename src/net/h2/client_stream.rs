@@ -241,7 +241,7 @@ impl SharedStream for AskedStream {
 
 impl Departing for AskedStream {
     fn poll_departed(&self, _: &mut Context<'_>) -> Poll<()> {
-        // Only clients are watched.
+        // Only client streams are monitored for disconnects.
         Poll::Pending
     }
 }

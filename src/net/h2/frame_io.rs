@@ -1,4 +1,4 @@
-//! The bytes below the frames of a connection to a backend.
+//! The transport of an HTTP/2 backend connection.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -10,7 +10,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::net::MaybeTlsStream;
 
-/// A connection that notes when bytes move.
+/// A connection that records I/O activity.
 #[derive(Debug)]
 pub(super) struct FrameIo {
     stream: MaybeTlsStream,
@@ -18,7 +18,7 @@ pub(super) struct FrameIo {
 }
 
 impl FrameIo {
-    /// Also what it notes that by.
+    /// Returns the connection and the flag that it sets on activity.
     pub(super) fn new(stream: MaybeTlsStream) -> (FrameIo, Arc<AtomicBool>) {
         let moved = Arc::default();
         (FrameIo { stream, moved: Arc::clone(&moved) }, moved)

@@ -1,13 +1,12 @@
-//! A client's connection below the frames: what its streams, the library and the socket know of each
-//! other.
+//! The transport of an HTTP/2 client connection, shared by its streams and the `h2` crate.
 //!
 //! ```text
 //!   streams ── bodies ──▶ h2 ── frames ──▶ LinkIo ──▶ outgoing ── Link::poll_flush ──▶ socket
 //!   streams ◀── bodies ── h2 ◀── frames ── LinkIo ◀── FrameHeads, Allowance ─────────── socket
 //! ```
 //!
-//! The library writes frame by frame. What it writes in one turn goes out together, by one call, and
-//! under TLS in whole records.
+//! The `h2` crate writes one frame at a time. The frames of one turn (one poll of the connection)
+//! are batched into a single write, and into full records with TLS.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -25,35 +24,35 @@ use crate::net::MaybeTlsStream;
 use crate::net::relay::transport::RelayIo;
 use crate::net::tls::Session;
 
-/// Bytes of frames that wait for the socket.
+/// Maximum bytes of frames buffered for the socket.
 const MOST_OUTGOING: usize = 64 * 1024;
-/// Bytes of bodies that streams hand over in one turn: a client that reads slowly on hundreds of them
-/// has no more waiting for it than this and what one of them adds at once.
+/// Maximum body bytes that all streams may queue per turn. Even with hundreds of streams, a slow
+/// client has at most this much buffered, plus one write.
 const MOST_HANDED_OVER: usize = 512 * 1024;
-/// However many streams there are, each may hand over so much in a turn, and so many are woken for it.
+/// The minimum share of a stream per turn. It also determines how many streams are woken.
 const LEAST_SHARE: usize = 16 * 1024;
 const WOKEN: usize = MOST_HANDED_OVER / LEAST_SHARE;
 
 thread_local! {
-    /// Lent to the connection whose turn it is: at rest it holds none.
+    /// A buffer lent to the active connection, so that idle connections hold none.
     static SPARE: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
-/// What whoever serves the connection should know of its client.
+/// Client behavior that the connection task must react to.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Seen {
-    /// It has sent more than its share of frames that bring nothing. No more are read then.
+    /// The client exceeded its allowance of unproductive frames, so reading has stopped.
     pub(crate) flooded: bool,
-    /// It sends bodies that go on and on, and backends take them.
+    /// The client sends large bodies, and backends are consuming them.
     pub(crate) uploads: bool,
 }
 
-/// What a stream has handed over in a turn.
+/// The bytes that a stream has queued in the current turn.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Share {
     turn: u64,
     used: usize,
-    /// The turn behind which it waits already.
+    /// The turn in which the stream last joined the wait queue.
     waits: Option<u64>,
 }
 
@@ -64,31 +63,31 @@ pub(crate) struct Link(Arc<Mutex<State>>);
 #[derive(Debug)]
 struct State {
     stream: MaybeTlsStream,
-    /// Read before the library was there.
+    /// Bytes that were read before the `h2` handshake.
     ahead: Vec<u8>,
     outgoing: Vec<u8>,
-    /// Whether the socket has taken anything since this was last asked.
+    /// Whether the socket has accepted data since the last check.
     moved: bool,
-    /// What was read and what was written so far.
+    /// Frame header parsers for both directions.
     read: FrameHeads,
     written: FrameHeads,
     allowance: Allowance,
     seen: Seen,
     /// See [`Link::take_rejections`].
     rejections: Vec<(u32, StreamRejection)>,
-    /// How often all that was handed over has been written.
+    /// Incremented each time all queued body data has been flushed.
     turn: u64,
     streams: usize,
-    /// Of bodies, since then.
+    /// Body bytes queued in the current turn.
     handed_over: usize,
-    /// Streams that wait for the next turn, in their order.
+    /// Streams waiting for the next turn, in FIFO order.
     waiting: VecDeque<Waker>,
-    /// Nothing is written any more.
+    /// Set once nothing more will be written.
     closed: bool,
 }
 
 impl Link {
-    /// `ahead`: what was read of `stream` already, from the preface on.
+    /// `ahead` contains the bytes already read from `stream`, starting with the preface.
     pub(crate) fn new(stream: MaybeTlsStream, ahead: Vec<u8>) -> Link {
         Link(Arc::new(Mutex::new(State {
             stream,
@@ -108,12 +107,12 @@ impl Link {
         })))
     }
 
-    /// What the library reads and writes.
+    /// The I/O handle for the `h2` crate.
     pub(crate) fn io(&self) -> LinkIo {
         LinkIo(self.clone())
     }
 
-    /// Writes what the library has written since; to be called behind each of its turns.
+    /// Flushes the buffered frames. Call this after each poll of the `h2` connection.
     ///
     /// # Errors
     /// The connection is broken.
@@ -129,7 +128,8 @@ impl Link {
         let woken = state.waiting.len().min(WOKEN);
         let woken: Vec<_> = state.waiting.drain(..woken).collect();
         if !state.waiting.is_empty() {
-            // Those that are woken may have ended.
+            // Poll again, because the woken streams may have ended and would not trigger another
+            // turn.
             cx.waker().wake_by_ref();
         }
         drop(state);
@@ -137,12 +137,12 @@ impl Link {
         Poll::Ready(Ok(()))
     }
 
-    /// Whether anything waits for the socket.
+    /// Whether any frames are waiting to be written.
     pub(crate) fn has_unsent(&self) -> bool {
         !self.0.lock().outgoing.is_empty()
     }
 
-    /// The connection is over: nobody waits for it any longer.
+    /// Marks the connection as closed and wakes all waiting streams.
     pub(crate) fn close(&self) {
         let waiting = {
             let mut state = self.0.lock();
@@ -157,39 +157,39 @@ impl Link {
         inspect(self.0.lock().stream.tls_session())
     }
 
-    /// What was seen of the client.
+    /// The client behavior observed so far.
     pub(crate) fn seen(&self) -> Seen {
         self.0.lock().seen
     }
 
-    /// The streams that were ended here, since this was last asked, in a way in which the library refuses
-    /// requests that it hands to nobody; with the status and the reason that these have.
+    /// Takes the IDs of streams that ended as they do when the `h2` crate rejects a request itself,
+    /// each with the reason that this would imply.
     pub(crate) fn take_rejections(&self) -> Vec<(u32, StreamRejection)> {
         std::mem::take(&mut self.0.lock().rejections)
     }
 
-    /// Whether the client has taken anything since this was last asked.
+    /// Whether the socket has accepted data since the last call.
     pub(crate) fn take_moved(&self) -> bool {
         std::mem::take(&mut self.0.lock().moved)
     }
 
-    /// The connection, when nobody else has it any more.
+    /// Returns the underlying stream if this is the last reference.
     pub(crate) fn into_stream(self) -> Option<MaybeTlsStream> {
         Arc::into_inner(self.0).map(|state| state.into_inner().stream)
     }
 
-    /// Notes that a backend takes a long body.
+    /// Records that a backend is consuming a large request body.
     pub(super) fn note_upload(&self) {
         self.0.lock().seen.uploads = true;
     }
 
-    /// Counts a stream in, or out.
+    /// Increments the stream count if `comes`, and decrements it otherwise.
     pub(super) fn count_stream(&self, comes: bool) {
         let streams = &mut self.0.lock().streams;
         *streams = if comes { *streams + 1 } else { streams.saturating_sub(1) };
     }
 
-    /// Ready when a stream that has had `share` may hand over more of a body: with how many bytes of it.
+    /// Ready with the number of body bytes that the stream owning `share` may queue in this turn.
     pub(super) fn poll_turn(&self, cx: &mut Context<'_>, share: &mut Share) -> Poll<usize> {
         let state = self.0.lock();
         if share.turn != state.turn {
@@ -197,7 +197,7 @@ impl Link {
         }
         let most = (MOST_HANDED_OVER / state.streams.max(1)).max(LEAST_SHARE);
         if state.closed {
-            // The library knows what is wrong.
+            // Let the `h2` crate report the error.
             return Poll::Ready(usize::MAX);
         }
         if state.handed_over < MOST_HANDED_OVER && share.used < most {
@@ -208,7 +208,7 @@ impl Link {
         Poll::Pending
     }
 
-    /// Wakes the task when all that was handed over is written, as far as windows allow.
+    /// Wakes the task once all queued data has been written, as far as flow control allows.
     pub(super) fn wait(&self, cx: &Context<'_>, share: &mut Share) {
         let mut state = self.0.lock();
         if state.closed {
@@ -218,7 +218,7 @@ impl Link {
         }
     }
 
-    /// Counts `length` bytes of a body that were handed over.
+    /// Records that a stream queued `length` body bytes.
     pub(super) fn hand_over(&self, length: usize, share: &mut Share) {
         share.used += length;
         self.0.lock().handed_over += length;
@@ -250,7 +250,7 @@ impl State {
         done
     }
 
-    /// Room for more frames.
+    /// Ready with the free space in the output buffer, flushing it if it is full.
     fn poll_room(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
         if self.outgoing.len() >= MOST_OUTGOING {
             ready!(self.poll_flush(cx))?;
@@ -261,7 +261,7 @@ impl State {
         Poll::Ready(Ok(MOST_OUTGOING.saturating_sub(self.outgoing.len()).max(1)))
     }
 
-    /// Counts the frames in what was read. `false`: these were too many.
+    /// Charges the received frames to the allowance. Returns `false` if it is exceeded.
     fn count(&mut self, bytes: &[u8]) -> bool {
         let State { read, allowance, seen, .. } = self;
         read.read(bytes, |head| seen.flooded |= !allowance.spend(head.cost(), time::now));
@@ -309,7 +309,7 @@ impl AsyncRead for LinkIo {
         if state.count(&buf.filled()[before..]) {
             return Poll::Ready(Ok(()));
         }
-        // Whoever serves the connection sees it behind this turn.
+        // The connection task detects the flood after this turn.
         buf.set_filled(before);
         Poll::Pending
     }
@@ -347,12 +347,13 @@ impl AsyncWrite for LinkIo {
         true
     }
 
-    /// [`Link::poll_flush`] does.
+    /// Does nothing, because [`Link::poll_flush`] flushes at the end of the turn.
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }
 
-    /// The connection is closed by whoever serves it: the client may still be sending.
+    /// Does nothing. The connection task closes the socket, because the client may still be
+    /// sending.
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }
@@ -394,7 +395,7 @@ mod tests {
         assert!(link.into_stream().is_some());
     }
 
-    /// However many streams a client has, and however slowly it reads.
+    /// Buffering is bounded for any number of streams and any read speed.
     #[tokio::test]
     async fn streams_wait_while_the_socket_takes_nothing() {
         let (mut client, link) = link().await;

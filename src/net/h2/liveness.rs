@@ -1,43 +1,43 @@
-//! Whether the peer of a connection is still there.
+//! Detects unresponsive HTTP/2 peers.
 //!
-//! The kernel finds out when bytes are not acknowledged. A program that has stopped, or a balancer on the
-//! way whose backend has gone, acknowledges them and never answers: only a PING tells that. Servers count
-//! PINGs that come for nothing, and those of gRPC end the connection at the third within five minutes
-//! between which they have sent nothing. So there is one for each silence.
+//! The kernel only detects unacknowledged data. A hung process, or an intermediate load balancer
+//! whose backend is gone, acknowledges data but never responds, which only a PING reveals. Servers
+//! limit PINGs: gRPC servers close the connection at the third within 5 minutes if they sent
+//! nothing in between. PINGs within one period of silence are therefore spaced further apart.
 
 use std::time::{Duration, Instant};
 
-/// Silence, while an answer is awaited, behind which the peer is asked.
+/// How long the peer may be silent, with a response outstanding, before it is pinged.
 const SILENT: Duration = Duration::from_secs(10);
-/// For its reply.
+/// Timeout for the PING reply.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Between two PINGs of one silence.
+/// Minimum interval between PINGs within one period of silence.
 const PAUSE: Duration = Duration::from_secs(310);
 
-/// What is known of the peer.
+/// The liveness state of a peer.
 #[derive(Debug, Default)]
 pub(super) struct Liveness {
-    /// Nothing has come since, as far as that was seen.
+    /// When the current silence was first observed.
     silent_since: Option<Instant>,
-    /// It has been asked, and has not replied.
+    /// When the outstanding PING was sent. Socket activity restarts this timer.
     asked: Option<Instant>,
-    /// It was asked in this silence.
+    /// When the last PING of the current silence was sent.
     last_asked: Option<Instant>,
 }
 
-/// What has happened since it was last looked at.
+/// The activity since the last check.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Seen {
-    /// Answers are awaited.
+    /// Responses are outstanding.
     pub(super) busy: bool,
-    /// Something came that was no reply to a PING.
+    /// Something other than a PING reply was received.
     pub(super) heard: bool,
     pub(super) replied: bool,
-    /// The socket has brought or taken anything.
+    /// The socket has read or written data.
     pub(super) moved: bool,
 }
 
-/// What to do about it.
+/// The action to take after a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     Wait,
@@ -46,7 +46,7 @@ pub(super) enum Step {
 }
 
 impl Liveness {
-    /// To be called every second or so.
+    /// Updates the state and returns the next action. Call this about once per second.
     pub(super) fn look(&mut self, now: Instant, seen: Seen) -> Step {
         if seen.heard {
             *self = Liveness::default();
@@ -56,7 +56,7 @@ impl Liveness {
         }
         if let Some(asked) = &mut self.asked {
             if seen.moved {
-                // The PING, or its reply, may stand behind long bodies.
+                // The PING or its reply may be queued behind large bodies.
                 *asked = now;
             }
             let asked = *asked;
@@ -83,8 +83,8 @@ mod tests {
 
     const BUSY: Seen = Seen { busy: true, heard: false, replied: false, moved: false };
 
-    /// The seconds at which the peer is asked, which replies to each PING at once, and at which it is
-    /// given up.
+    /// The seconds at which the peer is pinged or declared dead. If `replies`, it acknowledges each
+    /// PING immediately.
     fn steps(mut seen: impl FnMut(u64) -> Seen, replies: bool) -> Vec<(u64, Step)> {
         let (mut liveness, start) = (Liveness::default(), Instant::now());
         let (mut steps, mut asked) = (Vec::new(), false);
@@ -106,10 +106,10 @@ mod tests {
     fn a_silent_peer_is_asked_and_given_up_without_a_reply() {
         assert_eq!(steps(|_| BUSY, false), [(10, Step::Ask), (20, Step::GiveUp)]);
         assert_eq!(steps(|_| Seen::default(), false), []);
-        // While bytes move, its reply may be on the way.
+        // While data is moving, the reply may still be in flight.
         let uploads = |second| Seen { moved: second < 60, ..BUSY };
         assert_eq!(steps(uploads, false), [(10, Step::Ask), (69, Step::GiveUp)]);
-        // What it says of anything else will do.
+        // Any other frame also proves liveness.
         let late = |second| Seen { heard: second == 15, ..BUSY };
         assert_eq!(steps(late, false)[..2], [(10, Step::Ask), (25, Step::Ask)]);
     }
@@ -117,7 +117,7 @@ mod tests {
     #[test]
     fn a_peer_that_lets_requests_wait_for_long_is_asked_seldom() {
         assert_eq!(steps(|_| BUSY, true), [(10, Step::Ask), (320, Step::Ask), (630, Step::Ask)]);
-        // One that answers now and then resets the count of PINGs by that.
+        // Each response resets the PING interval.
         let talks = |second| Seen { heard: second % 30 == 0, ..BUSY };
         assert!(steps(talks, true).iter().all(|(second, _)| second % 30 == 10));
     }

@@ -1,12 +1,12 @@
-//! How many streams a connection to a backend carries, and whether it takes more.
+//! Tracks the number of streams on a backend connection and whether it accepts more.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 
-/// What is to know when a connection may take another stream, or takes none any more.
+/// Is notified when a connection may have capacity for another stream, or has closed.
 pub(crate) trait RoomObserver: fmt::Debug + Send + Sync {
-    /// A stream has ended, or all have.
+    /// Called when a stream ends or the connection closes.
     fn room_changed(self: Arc<Self>);
 }
 
@@ -14,13 +14,13 @@ pub(crate) trait RoomObserver: fmt::Debug + Send + Sync {
 #[derive(Debug)]
 pub(super) struct Streams {
     live: AtomicUsize,
-    /// The peer takes that many at the moment, whatever it has said.
+    /// A temporary stream limit learned from refusals, which may be below the advertised limit.
     most: AtomicUsize,
-    /// An answer has come.
+    /// Whether any response has been received.
     answered: AtomicBool,
-    /// Something has, since that was last asked.
+    /// Whether anything was received since the last check.
     heard: AtomicBool,
-    /// It takes no new ones.
+    /// Whether the connection accepts no new streams.
     closed: AtomicBool,
     observer: Weak<dyn RoomObserver>,
 }
@@ -45,7 +45,7 @@ impl Streams {
         self.answered.load(Relaxed)
     }
 
-    /// Whether anything has come on a stream since this was last asked.
+    /// Whether any stream has received something since the last call.
     pub(super) fn take_heard(&self) -> bool {
         self.heard.swap(false, Relaxed)
     }
@@ -54,18 +54,18 @@ impl Streams {
         self.closed.load(Relaxed)
     }
 
-    /// From now on it takes no new streams.
+    /// Stops accepting new streams and notifies the observer.
     pub(super) fn close(&self) {
         self.mark_closed();
         self.tell();
     }
 
-    /// As [`Streams::close`], when the observer is the one who does it.
+    /// Like [`Streams::close`], but without notification, for calls from the observer itself.
     pub(super) fn mark_closed(&self) {
         self.closed.store(true, Relaxed);
     }
 
-    /// A place, if there are less than `allowed` streams.
+    /// Reserves a slot if there are fewer than `allowed` streams.
     pub(super) fn take(self: &Arc<Self>, allowed: usize) -> Option<StreamPlace> {
         if self.live() >= allowed.min(self.most.load(Relaxed)) {
             return None;
@@ -81,19 +81,19 @@ impl Streams {
     }
 }
 
-/// The place of one stream, given back on drop.
+/// The slot of one stream, released on drop.
 #[derive(Debug)]
 pub(super) struct StreamPlace(Arc<Streams>);
 
 impl StreamPlace {
-    /// The peer has said something on the stream.
+    /// Records that something was received on the stream.
     pub(super) fn heard(&self) {
         if !self.0.heard.load(Relaxed) {
             self.0.heard.store(true, Relaxed);
         }
     }
 
-    /// The peer has answered on the stream.
+    /// Records a response on the stream, which raises a learned stream limit by one.
     pub(super) fn answered(&self) {
         let streams = &self.0;
         if !streams.has_answered() {
@@ -105,19 +105,20 @@ impl StreamPlace {
         }
     }
 
-    /// The peer has refused the stream: until it has answered others, it gets no more than it has.
+    /// Records a refused stream. Caps the connection at its other live streams until responses
+    /// arrive.
     pub(super) fn refused(&self) {
         let others = self.0.live().saturating_sub(1);
         self.0.most.store(others.max(1), Relaxed);
     }
 
-    /// One more place, for what is left of the stream when its request has ended.
+    /// Takes another slot, for a stream that lingers after its request has ended.
     pub(super) fn again(&self) -> StreamPlace {
         self.0.live.fetch_add(1, Relaxed);
         StreamPlace(Arc::clone(&self.0))
     }
 
-    /// The connection takes no stream.
+    /// Closes the connection to new streams.
     pub(super) fn close_connection(&self) {
         self.0.close();
     }

@@ -1,4 +1,4 @@
-//! A connection to a backend that carries many requests at once.
+//! A multiplexed HTTP/2 connection to a backend.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -23,21 +23,21 @@ use super::frame_io::FrameIo;
 use super::liveness::{Liveness, Seen, Step};
 use super::place::{RoomObserver, Streams};
 
-/// Bytes of an answer that may come before its client has taken any.
+/// Response bytes that may be buffered per stream before the client reads them.
 const STREAM_WINDOW: u32 = 256 * 1024;
-/// No limit but those of the streams, or a few slow clients would hold up all others.
+/// The maximum window, so that a few slow clients cannot stall the other streams.
 const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
-/// A frame of an answer, which is read by few calls when it is long.
+/// Maximum size of a received frame. Larger frames need fewer reads.
 const MOST_FRAME: u32 = 64 * 1024;
-/// Bytes of a request's body that wait for the connection to take them.
+/// Maximum request body bytes buffered per stream.
 const SEND_BUFFER: usize = 64 * 1024;
-/// How long the peer may leave bytes without an acknowledgement.
+/// How long sent data may remain unacknowledged (`TCP_USER_TIMEOUT`).
 const UNACKNOWLEDGED: Duration = Duration::from_secs(30);
-/// Longest head of an answer.
+/// Maximum size of response headers.
 const MOST_HEAD: u32 = 64 * 1024;
 
-/// See the module. When it is dropped the streams that are there go on, and the connection ends with the
-/// last of them.
+/// A backend connection shared by concurrent requests. If it is dropped, existing streams continue
+/// and the connection closes after the last one.
 #[derive(Debug)]
 pub(crate) struct SharedConnection {
     sender: SendRequest<Bytes>,
@@ -45,23 +45,23 @@ pub(crate) struct SharedConnection {
     streams: Arc<Streams>,
     pings: Option<PingPong>,
     liveness: Liveness,
-    /// Bytes have come or gone.
+    /// Set on socket activity.
     moved: Arc<AtomicBool>,
     driver: AbortHandle,
 }
 
 impl SharedConnection {
-    /// Begins HTTP/2 on `stream`; ready when the peer has said what it takes. `observer` hears when there
-    /// may be room for another stream.
+    /// Starts HTTP/2 on `stream` and waits for the peer's stream limit. `observer` is notified when
+    /// there may be capacity for another stream.
     ///
     /// # Errors
-    /// The connection broke, or the peer speaks something else.
+    /// The connection failed, or the peer does not speak HTTP/2.
     pub(crate) async fn open(
         stream: MaybeTlsStream,
         keepalive: &Keepalive,
         observer: Weak<dyn RoomObserver>,
     ) -> io::Result<SharedConnection> {
-        // An error: it is broken, which shows at once.
+        // Errors are ignored, because a broken socket fails the handshake immediately.
         let socket = SockRef::from(stream.socket());
         let _ = keepalive.apply(&socket);
         let _ = socket.set_tcp_user_timeout(Some(UNACKNOWLEDGED));
@@ -75,9 +75,10 @@ impl SharedConnection {
             .max_frame_size(MOST_FRAME)
             .max_send_buffer_size(SEND_BUFFER)
             .max_header_list_size(MOST_HEAD)
-            // They would count for as long as it lives, and end all requests on it.
+            // Resets would accumulate over the connection's lifetime and eventually fail all its
+            // requests.
             .max_local_error_reset_streams(None)
-            // None, until the peer has said how many.
+            // Open no streams until the peer has advertised its limit.
             .initial_max_send_streams(0)
             .handshake(io);
         let (sender, mut connection) = handshake.await.map_err(no_http2)?;
@@ -92,21 +93,21 @@ impl SharedConnection {
         let pings = connection.ping_pong();
         let driven = Arc::clone(&streams);
         let driver = tokio::spawn(async move {
-            // Also when it is aborted.
+            // The guard also runs if the task is aborted.
             let _closing = CloseOnDrop(driven);
-            // What went wrong is told by the streams.
+            // Errors are reported through the streams.
             let _ = connection.await;
         });
         let (liveness, driver) = (Liveness::default(), driver.abort_handle());
         Ok(SharedConnection { sender, scheme, streams, pings, liveness, moved, driver })
     }
 
-    /// Whether it takes no new stream, ever.
+    /// Whether the connection has permanently stopped accepting streams.
     pub(crate) fn is_closed(&self) -> bool {
         self.streams.is_closed()
     }
 
-    /// Ends it when the peer is gone without a word; to be called every second or so.
+    /// Closes the connection if the peer is unresponsive. Call this about once per second.
     pub(crate) fn look_after(&mut self, now: Instant) {
         let Some(pings) = &mut self.pings else { return };
         let heard = self.streams.take_heard();
@@ -117,32 +118,32 @@ impl SharedConnection {
         match self.liveness.look(now, Seen { busy, heard, replied, moved }) {
             Step::Wait => {}
             Step::Ask => _ = pings.send_ping(Ping::opaque()),
-            // Its streams learn of it.
+            // Aborting the driver fails all streams.
             Step::GiveUp => self.driver.abort(),
         }
     }
 
-    /// Whether it carries no stream.
+    /// Whether the connection has no streams.
     pub(crate) fn is_idle(&self) -> bool {
         self.streams.live() == 0
     }
 
-    /// Whether a request on it was answered.
+    /// Whether any request on the connection has received a response.
     pub(crate) fn has_answered(&self) -> bool {
         self.streams.has_answered()
     }
 
-    /// Streams that the peer takes at once.
+    /// The peer's limit on concurrent streams.
     pub(crate) fn room(&self) -> usize {
         self.sender.current_max_send_streams()
     }
 
-    /// A stream for one request, if there is room for it. Its observer hears nothing from here.
+    /// Opens a stream for one request if there is capacity. Never notifies the observer.
     pub(crate) fn take_stream(&mut self) -> Option<AskedStream> {
         if self.is_closed() {
             return None;
         }
-        // An error, such as a GOAWAY, is there at once.
+        // An error such as GOAWAY is reported on the first poll.
         if let Poll::Ready(Err(_)) = self.sender.poll_ready(&mut Context::from_waker(Waker::noop()))
         {
             self.streams.mark_closed();
@@ -161,7 +162,7 @@ impl Drop for CloseOnDrop {
     }
 }
 
-/// What came was no HTTP/2, or said that the connection is not wanted.
+/// The error for a peer that does not speak HTTP/2 or rejects the connection.
 fn no_http2(error: impl fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::Unsupported, format!("HTTP/2 handshake failed: {error}"))
 }

@@ -1,39 +1,40 @@
-//! How clients keep their backends, as configured.
+//! Sticky session configuration.
 
 use std::time::Duration;
 
 use crate::http::cookie::SameSite;
 
-/// `sticky:`, what binds a client to a backend.
+/// The `sticky:` setting, which pins a client to a backend.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StickyPlan {
-    /// Its address, by consistent hashing.
+    /// Consistent hashing of the client address.
     Client,
-    /// The value of this header, likewise; who sends none goes by address.
+    /// Consistent hashing of this header's value, or of the client address if it is absent.
     Header(String),
-    /// A cookie that it is given.
+    /// A cookie set by the proxy.
     Cookie(CookiePlan),
 }
 
 /// The cookie that names a client's backend.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CookiePlan {
-    /// The beginning of its name.
+    /// The prefix of the cookie name.
     pub name: String,
-    /// It ends when the client was away for so long, or earlier by half; zero: with the client.
+    /// The cookie expires after the client has been idle for between half and all of this time.
+    /// Zero makes it a session cookie.
     pub ttl: Duration,
-    /// Where the client sends it.
+    /// The `Path` attribute.
     pub path: String,
-    /// Sent to all hosts below this one; `None`: to the one that was asked.
+    /// The `Domain` attribute, which includes subdomains. `None` makes the cookie host-only.
     pub domain: Option<String>,
-    /// Whether it is sent over TLS alone; `None`: where the client came by TLS.
+    /// The `Secure` attribute. `None` sets it if the client used TLS.
     pub secure: Option<bool>,
-    /// Whether it is sent with what other sites cause.
+    /// The `SameSite` attribute.
     pub same_site: SameSite,
 }
 
 impl StickyPlan {
-    /// Whether backends are chosen by hash, whatever `balance` says.
+    /// Whether backends are selected by hash, overriding `balance`.
     pub fn is_by_hash(&self) -> bool {
         !matches!(self, StickyPlan::Cookie(_))
     }
