@@ -1,12 +1,12 @@
-//! A number in two bytes: the upper half of a 32-bit float (the "brain" format), with eight bits of
-//! precision. For rates and differences of which there are very many.
+//! The bfloat16 format: the upper half of a 32-bit float, with eight bits of precision. It saves
+//! memory where many rates and differences are stored.
 
-/// A number to within 0.4 %.
+/// A two-byte float, accurate to 0.4%.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::cluster) struct Bf16(u16);
 
 impl Bf16 {
-    /// Rounds to the nearest; what is not finite becomes 0.
+    /// Rounds to the nearest value. NaN and infinities become 0.
     pub(in crate::cluster) fn new(number: f64) -> Self {
         if !number.is_finite() {
             return Bf16::default();

@@ -1,4 +1,4 @@
-//! This node's open business with the owners of one key of an exact limit.
+//! This node's pending exchange with the owners of one key of an exact limit.
 //!
 //! A claim exists while requests wait for tokens, hold tokens, or have been admitted without both owners
 //! knowing. Each message carries the claim's complete state, so it can be repeated or sent to another

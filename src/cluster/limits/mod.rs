@@ -1,5 +1,6 @@
-//! Cluster-wide rate limits. Two owners keep the usage of each key. Optimistic limits report to them
-//! in the background, and exact limits reserve each token before they admit a request.
+//! Cluster-wide rate limits. An owner and a backup track the usage of each key. Optimistic limits
+//! report to them in the background, and exact limits reserve each token before they admit a
+//! request.
 
 pub(in crate::cluster) mod bf16;
 mod claim;

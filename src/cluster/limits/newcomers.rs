@@ -1,15 +1,15 @@
-//! Newcomers: members that have only just come to share limits. Records of their keys are still on
-//! the way to them: for a moment the former owners answer for these keys.
+//! Tracks members that recently started sharing limits. Their keys are still being handed over, so
+//! each key's backup briefly responds in their place.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use crate::base::Actor;
 
-/// How long a node is new.
+/// How long a member counts as new.
 const NEW: Duration = Duration::from_secs(1);
 
-/// Members and since when they share.
+/// The members that share limits, and when each one joined.
 #[derive(Debug)]
 pub struct Newcomers {
     own: Actor,
@@ -18,19 +18,19 @@ pub struct Newcomers {
 
 #[derive(Clone, Copy, Debug)]
 struct Arrival {
-    /// When it was a member first, if it was new then.
+    /// When the member first appeared, or `None` if it was already established then.
     new_at: Option<Instant>,
-    /// Unix milliseconds at which it started, by its own clock.
+    /// The member's start time in Unix milliseconds, by its own clock.
     generation: u64,
 }
 
 impl Newcomers {
-    /// For the node `own`, alone.
+    /// Creates the tracker for the node `own`, with no members.
     pub fn new(own: Actor) -> Self {
         Newcomers { own, arrivals: BTreeMap::new() }
     }
 
-    /// Sets the members that share, with their generations, `own` as one of them.
+    /// Sets the members that share limits, including this node, with their generations.
     pub fn set_members(&mut self, now: Instant, members: &[(Actor, u64)]) {
         let own = members.iter().find(|(actor, _)| *actor == self.own);
         let own_start = own.map_or(0, |(_, generation)| *generation);
@@ -38,7 +38,8 @@ impl Newcomers {
         let known = std::mem::take(&mut self.arrivals);
         let arrival = |&(actor, generation): &(Actor, u64)| {
             let known = known.get(&actor).filter(|_| has_peers || actor != self.own);
-            // To a newcomer all others are unknown: new are those that started when it did.
+            // A joining node sees every member for the first time. It treats a member as new only
+            // if that member started at about the same time or later.
             let started = generation.saturating_add(NEW.as_millis() as u64);
             let new = has_peers || started > own_start;
             let new_at = known.map_or(new.then_some(now), |known| known.new_at);
@@ -47,8 +48,8 @@ impl Newcomers {
         self.arrivals = members.iter().map(arrival).collect();
     }
 
-    /// Whether `backup` answers although `primary` is there. All nodes that see the same members
-    /// agree on it: among newcomers the one that started first answers.
+    /// Whether `backup` responds instead of `primary` because `primary` is new. If both are new,
+    /// the one that started first responds, so nodes with the same members agree.
     pub fn defers(&self, now: Instant, primary: Actor, backup: Actor) -> bool {
         let is_new = |arrival: &Arrival| {
             arrival.new_at.is_some_and(|at| now.saturating_duration_since(at) < NEW)

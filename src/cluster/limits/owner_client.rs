@@ -1,5 +1,5 @@
-//! Requests of workers to the owners of keys: a bounded channel to the agent, an answer back, and a
-//! wait that ends whatever the agent does.
+//! Carries workers' requests for key owners to the gossip agent over a bounded channel. A request
+//! fails instead of hanging if the agent stalls or restarts.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,15 +12,15 @@ use tokio::time::timeout;
 use crate::base::time;
 use crate::traffic::{OwnerClient, OwnerFuture, OwnerReply, OwnerRequest};
 
-/// Requests that may wait for the agent.
+/// Maximum number of requests queued for the agent.
 const MOST_WAITING: usize = 16_384;
-/// How much longer than the machine a worker waits: then the agent itself stands still.
+/// Added to the state machine's usual wait before a worker checks whether the agent has stalled.
 const GRACE: Duration = Duration::from_millis(10);
-/// An agent that did not run for so long counts as gone. One that is only late, on a machine that
-/// is busy, is not a reason to let more in than a cap says.
+/// The agent counts as stalled if it has not run for this long. Shorter delays on a busy host must
+/// not cause a limit to be exceeded.
 const GONE: Duration = Duration::from_secs(1);
 
-/// A request, and where its answer goes.
+/// A request and the channel for its reply.
 pub(in crate::cluster) type QueuedRequest = (OwnerRequest, oneshot::Sender<OwnerReply>);
 
 /// The workers' side of the channel.
@@ -35,11 +35,11 @@ pub(in crate::cluster) struct AgentClock {
     began: Instant,
     /// Milliseconds after `began` at which the agent last ran.
     ran: AtomicU64,
-    /// Microseconds that the machine lets a request wait when all nodes are well.
+    /// How long a request may wait when all nodes are healthy, in microseconds.
     patience: AtomicU64,
-    /// Requests that were not taken, because too many were waiting already.
+    /// Requests dropped because the channel was full.
     crowded: AtomicU64,
-    /// Requests that ended because the agent stood still, or began anew.
+    /// Requests that failed because the agent stalled or restarted.
     stuck: AtomicU64,
 }
 
@@ -92,14 +92,15 @@ impl AgentClock {
         age.saturating_sub(Duration::from_millis(self.ran.load(Ordering::Relaxed))) >= GONE
     }
 
-    /// Records that the agent runs, and how long its machine lets a request wait.
+    /// Records that the agent is running, and the usual wait for a request.
     pub(in crate::cluster) fn record_run(&self, patience: Duration) {
         let age = time::now().saturating_duration_since(self.began);
         self.ran.store(age.as_millis() as u64, Ordering::Relaxed);
         self.patience.store(patience.as_micros() as u64, Ordering::Relaxed);
     }
 
-    /// Requests that were not taken, and those that ended because the agent stood still.
+    /// Returns the number of requests that failed due to a full channel, and due to a stalled
+    /// agent.
     pub(in crate::cluster) fn failures(&self) -> (u64, u64) {
         (self.crowded.load(Ordering::Relaxed), self.stuck.load(Ordering::Relaxed))
     }

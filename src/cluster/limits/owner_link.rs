@@ -1,36 +1,36 @@
-//! Link to one owner of keys: the reports that it has not answered, its usual round trip, and when
-//! it is so silent that its backup takes over.
+//! Tracks optimistic reports to one owner: the unacknowledged reports, the round-trip time, and
+//! failover to the backup.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use crate::base::{KeyHash, LimitId};
 
-/// Reports that were not answered are sent again after this, or three round trips.
+/// Unacknowledged reports are resent after this time or three round trips, whichever is longer.
 const RESEND: Duration = Duration::from_millis(25);
-/// What the others take is assumed after this, or two round trips.
+/// Other nodes' usage is estimated after this time or two round trips, whichever is longer.
 const SILENT: Duration = Duration::from_millis(15);
-/// An owner that has been silent for this, or eight round trips, is replaced by the backup.
+/// Failover starts after this much silence or eight round trips, whichever is longer.
 const DEAD: Duration = Duration::from_millis(100);
-/// The backup replaces the owner for so long.
+/// How long the backup replaces the owner after a failover.
 const BACKUP_FOR: Duration = Duration::from_secs(3);
-/// Unanswered reports that are remembered; the oldest give way.
+/// Maximum number of unacknowledged batches. The oldest is dropped first.
 const MOST_SENT: usize = 512;
 
-/// Reports under way.
+/// A batch of reports that awaits a response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InFlight {
-    /// Named in the answer.
+    /// The sequence number, which the response repeats.
     pub seq: u32,
-    /// Of this limit.
+    /// The reported limit.
     pub limit: LimitId,
-    /// Of these keys.
+    /// The reported keys.
     pub keys: Vec<KeyHash>,
     /// When they were first sent.
     first: Instant,
     /// When they were last sent.
     last: Instant,
-    /// Up to when the others' use was assumed.
+    /// The time up to which other nodes' estimated usage has been deducted.
     assumed: Instant,
 }
 
@@ -43,19 +43,19 @@ pub struct OwnerLink {
     backup_until: Option<Instant>,
 }
 
-/// Actions that the silence of a peer calls for.
+/// Actions to take because a peer has not responded.
 #[derive(Debug, Default)]
 pub struct TimeoutActions {
-    /// Keys whose bucket is to be drained by what the others take in this time.
+    /// Keys from which to deduct other nodes' estimated usage over the given duration.
     pub assume: Vec<(LimitId, KeyHash, Duration)>,
-    /// Keys whose report is to be sent again.
+    /// Keys whose reports must be resent.
     pub resend: Vec<(LimitId, KeyHash)>,
-    /// The peer was just given up for a while.
+    /// A failover to the backup has just started.
     pub gave_up: bool,
 }
 
 impl OwnerLink {
-    /// Nothing sent yet.
+    /// Creates a link with no reports in flight.
     pub fn new(now: Instant) -> Self {
         OwnerLink {
             in_flight: VecDeque::new(),
@@ -65,10 +65,10 @@ impl OwnerLink {
         }
     }
 
-    /// Records reports that went out and want an answer.
+    /// Records sent reports that require a response.
     pub fn record_sent(&mut self, now: Instant, seq: u32, limit: LimitId, keys: Vec<KeyHash>) {
         if self.in_flight.is_empty() {
-            // It can only be silent from the first report on.
+            // Silence is measured from the first outstanding report.
             self.last_answer = now;
         }
         if self.in_flight.len() == MOST_SENT {
@@ -78,13 +78,13 @@ impl OwnerLink {
         self.in_flight.push_back(InFlight { seq, limit, keys, first, last, assumed });
     }
 
-    /// Records an answer.
+    /// Records the response to batch `seq`.
     pub fn record_answer(&mut self, now: Instant, seq: u32) {
         self.last_answer = now;
         let Some(at) = self.in_flight.iter().position(|sent| sent.seq == seq) else { return };
         let Some(sent) = self.in_flight.remove(at) else { return };
         let took = now.saturating_duration_since(sent.first);
-        // As RFC 6298 smooths it, but for its variance.
+        // Smoothed as in RFC 6298, without the variance term.
         self.rtt = match self.rtt {
             Duration::ZERO => took,
             rtt => (rtt * 7 + took) / 8,
@@ -96,17 +96,17 @@ impl OwnerLink {
         self.backup_until.is_some_and(|until| now < until)
     }
 
-    /// The usual time from a report to its answer; zero until there was one.
+    /// The smoothed round-trip time, or zero before the first response.
     pub fn rtt(&self) -> Duration {
         self.rtt
     }
 
-    /// Whether answers are awaited.
+    /// Whether any reports await a response.
     pub fn waiting(&self) -> bool {
         !self.in_flight.is_empty()
     }
 
-    /// This node stood still for `stall`: the peer was not silent then.
+    /// Shifts all timers by `stall`, so that this node's own stall does not count as peer silence.
     pub fn discount_stall(&mut self, stall: Duration) {
         self.last_answer += stall;
         for sent in &mut self.in_flight {
@@ -115,7 +115,7 @@ impl OwnerLink {
         }
     }
 
-    /// Actions that are due for reports without an answer.
+    /// Returns the actions that are due for unacknowledged reports.
     pub fn check_timeouts(&mut self, now: Instant) -> TimeoutActions {
         let mut actions = TimeoutActions::default();
         let rtt = self.rtt;
@@ -144,8 +144,8 @@ impl OwnerLink {
                 actions.resend.extend(sent.keys.iter().map(|key| (sent.limit, *key)));
             }
         }
-        // Sent again they are new reports; the old ones still show how long the silence lasts,
-        // until the new ones, which contain more, are answered.
+        // A resent report gets a new entry. The old entry is kept for a while to measure the
+        // silence, unless a response to the new report supersedes it.
         for at in lost.into_iter().rev() {
             if now.saturating_duration_since(self.in_flight[at].first) >= 4 * RESEND.max(3 * rtt) {
                 self.in_flight.remove(at);
@@ -154,7 +154,7 @@ impl OwnerLink {
         actions
     }
 
-    /// Drops reports of `keys` up to `seq`: a newer answer covers them.
+    /// Drops batches up to `seq` that contain only `keys`, because a newer response covers them.
     pub fn drop_superseded(&mut self, limit: LimitId, keys: &[KeyHash], seq: u32) {
         self.in_flight.retain(|sent| {
             sent.limit != limit

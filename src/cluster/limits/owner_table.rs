@@ -1,5 +1,5 @@
-//! Owner table of one limit: levels and reporters of the keys that this node owns or backs up. Its
-//! memory grows with the keys, up to a bound.
+//! The owner table of one limit: the levels and reporters of the keys that this node owns or backs
+//! up. Its memory grows with the number of keys, up to a bound.
 //!
 //! ```text
 //!   report of an actor ─▶ row (its counter) ─ news ─▶ the key's level ─▶ reporters that need it
@@ -8,15 +8,15 @@
 //!   row   │ total 4 │ share 4 │ next 4 │ sent level 4 │ reported at 4 │ actor 2 │ rate 2 │ sent at 2 │   28 B per actor
 //! ```
 //!
-//! A key is kept as long as its bucket is not full or some node reports it, and so are its rows: a
-//! total is only worth something beside the one that was known before. When the table is full,
-//! a key with little usage is evicted, as in the table of the limiter; when there is no row left, a reporter
-//! that was silent for longer gives way, and comes back as a newcomer, counted by its recent use.
+//! A key and its rows are kept while its bucket is not full or a node reports it, because a
+//! cumulative total is only meaningful relative to the previous one. A full table evicts a key with
+//! little usage. If rows run out, the row of a long-silent reporter is evicted, and its next report
+//! is counted by its recent usage.
 //!
-//! A table that gets its first report of a key does not know what the owner before knew. So for
-//! twice the reports' interval it holds two levels: one from a full bucket less all that is
-//! reported, and the lowest that a reporter holds, less what is newly spent. The lower one counts.
-//! A [copy](KeyCopy) from the owner before ends this.
+//! On the first report of a key, the table lacks the previous owner's state. For two report
+//! intervals, it therefore uses the lower of two estimates: a full bucket minus all reported usage,
+//! and the lowest level on any reporter minus the usage since. A [copy](KeyCopy) from the previous
+//! owner ends this adoption period.
 
 mod admissions;
 mod copies;
@@ -43,44 +43,43 @@ pub use self::copies::KeyCopy;
 pub use self::messages::{LevelMessage, LowLevel};
 pub use self::table_time::TableTime;
 
-/// An actor that was silent for twice the interval of reports, but at least so long, is folded like
-/// a new one.
+/// A reporter is treated as new after this much silence or two report intervals, whichever is
+/// longer.
 const SILENCE: Duration = Duration::from_secs(1);
-/// A bucket that is full again sooner makes up for a token that is taken off twice.
+/// If a bucket refills within this time, counting a token twice has no lasting effect.
 const LASTING: Duration = Duration::from_secs(10);
-/// Tokens that a reporter may have been granted and not taken.
+/// Maximum number of granted but unused tokens that are refunded for a reporter.
 const MOST_UNUSED: u32 = 100;
-/// Over which an actor's rate is averaged.
+/// Time constant of the moving average of a reporter's rate, in seconds.
 const AVERAGED: f64 = 0.5;
 
-/// A key that the table has, or had a moment ago.
+/// A handle to a key in the table. The key may have been evicted since.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct KeySlot(u64);
 
-/// Number of a reporter; [`Reporters`](super::reporters::Reporters) has its actor.
+/// A reporter's number, which [`Reporters`](super::reporters::Reporters) maps to its actor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Reporter(pub u16);
 
 impl Reporter {
-    /// Most reporters that have numbers.
+    /// Maximum number of reporters.
     pub const MOST: usize = 1 << 15;
 }
 
 /// One key.
 #[derive(Clone, Copy, Debug)]
 struct Head {
-    /// 0: none.
+    /// The key hash, or 0 for an unused entry.
     key: u64,
     used: BucketState,
     first: u32,
-    /// Since when the table has the key; 0 when the key is not new any more.
+    /// When the key was inserted, or 0 once its adoption period has ended.
     new_since: u32,
     /// When all members were last warned that the key runs low; 0 for long ago.
     low_sent: u32,
-    /// By how much the lowest level that was reported is below the table's own, while the key is
-    /// new.
+    /// During adoption, how far the lowest reported level is below the table's own level.
     excess: Bf16,
-    /// It had a report since [`OwnerTable::take_changed`].
+    /// The key has been reported since the last [`OwnerTable::take_changed`].
     changed: bool,
 }
 
@@ -100,13 +99,13 @@ pub struct OwnerTable {
     silence: Duration,
     /// For how long the level of a new key is adopted from its reporters.
     adopting: Duration,
-    /// Reports that found no room, cumulative.
+    /// Cumulative count of reports that the table had no room for.
     pub untracked: u64,
 }
 
 impl OwnerTable {
-    /// Creates a table for up to `keys` keys; `secret` is this node's alone. A key
-    /// that changes is reported every `interval` at least.
+    /// Creates a table for up to `keys` keys. `secret` is a hash seed private to this node, and
+    /// `interval` is the maximum time between reports of a changing key.
     pub fn new(keys: usize, secret: u64, interval: Duration) -> Self {
         OwnerTable {
             secret,
@@ -123,15 +122,15 @@ impl OwnerTable {
         }
     }
 
-    /// The limit counts by `meter` from now on: what was used stays used.
+    /// Converts all buckets from the meter `before` to `meter`, preserving their usage.
     pub fn rewrite(&mut self, now: TableTime, before: &Meter, meter: &Meter) {
         for head in self.heads.iter_mut().filter(|head| head.key != 0) {
             head.used = meter.rewrite(before, head.used, now.ticks);
         }
     }
 
-    /// Folds a report into the key's level; `wants`: the reporter is to get the level
-    /// from now on. `None` when there is no room for the key.
+    /// Merges a report into the key's level. `wants` subscribes the reporter to level updates.
+    /// Returns `None` if there is no room for the key.
     pub fn fold(
         &mut self,
         now: TableTime,
@@ -149,7 +148,8 @@ impl OwnerTable {
         self.subtract_refill(now, meter, at);
         let first = self.heads[at].first;
         let gone = self.rows.find(first, reporter).map(|row| since(row.reported_at, now.stamp()));
-        // What a reporter took leaks slower from its own count than it comes back to the bucket.
+        // A reporter's count of recent usage decays more slowly than the bucket refills, so cap it
+        // at the tokens that its bucket is missing.
         let held = held.filter(|held| held.is_finite());
         let missing = held.map(|held| (meter.burst() - f64::from(held)).round() as u32);
         let recent = report.recent.min(missing.unwrap_or(u32::MAX));
@@ -169,8 +169,8 @@ impl OwnerTable {
         Some(KeySlot(self.heads[at].key))
     }
 
-    /// Folds a report, then grants the reporter one token more, or not; returns that, and what is
-    /// left. `reserved` tokens are not available. `None` when there is no room for the key.
+    /// Merges a legacy node's report, then grants it one token if there is one beyond `reserved`.
+    /// Returns the decision and the new level, or `None` if there is no room for the key.
     pub fn grant(
         &mut self,
         now: TableTime,
@@ -186,7 +186,7 @@ impl OwnerTable {
         if granted {
             let head = &mut self.heads[at];
             head.used = meter.debit(head.used, now.ticks, 1.0);
-            // It is counted here already when the reporter reports it.
+            // Advance the total now, so that the token is not counted again when it is reported.
             if let Some(row) = self.rows.find_mut(head.first, reporter) {
                 row.counter.grow();
                 row.share += 1.0;
@@ -195,29 +195,30 @@ impl OwnerTable {
         Some((granted, self.level(now, meter, at)))
     }
 
-    /// Tokens left of `key`, when the table has it.
+    /// The tokens left for `key`, or `None` if the table does not have it.
     pub fn level_of(&self, now: TableTime, meter: &Meter, key: KeyHash) -> Option<f64> {
         let at = self.find(KeySlot::of(key))?;
         Some(self.level(now, meter, at))
     }
 
-    /// Keys held, and rows.
+    /// The number of keys and the number of rows.
     pub fn held(&self) -> (usize, usize) {
         (self.index.len(), self.rows.held())
     }
 
-    /// Whether a row names `reporter`.
+    /// Whether any row belongs to `reporter`.
     pub fn has_rows_of(&self, reporter: Reporter) -> bool {
         self.rows.has_rows_of(reporter)
     }
 
-    /// Bytes at present.
+    /// Current memory usage in bytes.
     pub fn bytes(&self) -> usize {
         let index = self.index.capacity() * (size_of::<(u64, u32)>() + 1);
         self.heads.capacity() * size_of::<Head>() + index + self.rows.bytes()
     }
 
-    /// Merges a report into its row; the news, and whether the reporter was known and not silent.
+    /// Merges a report into its row. Returns the newly reported tokens, and whether the reporter
+    /// was known and recently active.
     fn merge(
         &mut self,
         now: TableTime,
@@ -230,8 +231,8 @@ impl OwnerTable {
         if let Some(row) = self.rows.find_mut(first, reporter) {
             let gone = since(row.reported_at, now.stamp());
             let silent = gone > self.silence;
-            // What was granted and not taken by now never will be. A reporter that has forgotten
-            // the key has no total of it.
+            // Refund granted tokens that are still unused after the silence. A reporter with zero
+            // tenure has forgotten the key, so its total justifies no refund.
             let unused = row.counter.total().wrapping_sub(report.total);
             if silent && report.tenure > 0 && (1..=MOST_UNUSED).contains(&unused) {
                 let (counter, _) = Counter::first(report);
@@ -256,9 +257,9 @@ impl OwnerTable {
         (news, false)
     }
 
-    /// Of `news` beyond what is recent of it, the reporter's even share was refilled while it was
-    /// silent. Where the bucket was full meanwhile, that refill is not in the level; so these
-    /// tokens are taken off as of the last report. Returns how many they are.
+    /// Backdates the non-recent part of `news` to the previous report, and returns its size. Those
+    /// tokens were refilled during the silence, but the level does not include that refill if the
+    /// bucket appeared full.
     fn take_old(
         &mut self,
         now: TableTime,
@@ -277,7 +278,7 @@ impl OwnerTable {
         old
     }
 
-    /// While a key is new: adopts the lowest level that a reporter holds.
+    /// During a key's adoption period, tracks the lowest level on any reporter.
     fn adopt(
         &mut self,
         now: TableTime,
@@ -293,9 +294,9 @@ impl OwnerTable {
         let mut excess = head.excess.get();
         let lasting = head.used > meter.full(now.ticks.saturating_add(ticks_of(LASTING)));
         if !known || lasting {
-            // In what a reporter holds, its own spending is taken off already. What a known one
-            // reports may be off what another holds, and that error would last as long as the
-            // bucket.
+            // A reporter's level already excludes its own usage. A known reporter's usage may also
+            // be included in another's level, and counting it twice would persist until a slow
+            // bucket refills.
             excess = (excess - f64::from(news)).max(0.0);
         }
         if let Some(held) = held {
@@ -305,7 +306,7 @@ impl OwnerTable {
         head.excess = Bf16::new(excess);
     }
 
-    /// Once a key is not new any more, the lower of the two levels is its level.
+    /// Makes the lower of the two estimates permanent once the adoption period has elapsed.
     fn end_adoption(&mut self, now: TableTime, meter: &Meter, at: usize) {
         let head = &mut self.heads[at];
         if head.new_since != 0 && since(head.new_since, now.stamp()) >= self.adopting {
@@ -331,7 +332,7 @@ impl Default for Head {
 
 impl KeySlot {
     fn of(key: KeyHash) -> KeySlot {
-        // 0 is no key.
+        // 0 marks an unused entry.
         KeySlot(key.0.max(1))
     }
 }
@@ -343,7 +344,7 @@ fn grow_within<T>(items: &mut Vec<T>, max: usize) {
     }
 }
 
-/// What is left of a rate after `gone`.
+/// The decay factor of a rate after the time `gone`.
 fn decay(gone: Duration) -> f64 {
     (-gone.as_secs_f64() / AVERAGED).exp()
 }

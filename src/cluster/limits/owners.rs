@@ -1,6 +1,5 @@
-//! Owners of keys, by rendezvous hashing (Thaler, Ravishankar 1998) among the members that share
-//! limits. No node is special: each owns its share of the keys, and when a member comes or goes only
-//! that member's share moves.
+//! Assigns keys to the members that share limits, by rendezvous hashing (Thaler, Ravishankar 1998).
+//! Keys are spread evenly, and a member that joins or leaves moves only its own share.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,7 +7,7 @@ use std::sync::Arc;
 use crate::base::id::stable_hash;
 use crate::base::{Actor, KeyHash, LimitId};
 
-/// The members that share, this node included, as every node that sees them agrees.
+/// The members that share limits. Nodes with the same members and placement select the same owners.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Owners {
     members: Vec<Actor>,
@@ -17,17 +16,17 @@ pub struct Owners {
     placement: Arc<BTreeMap<LimitId, LimitId>>,
 }
 
-/// A key's owners: the one that is meant by *the owner*, here the primary, and its backup.
+/// A key's owner (the primary) and its backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyOwners {
-    /// The owner, which answers reports and requests.
+    /// The owner, which responds to reports and requests.
     pub primary: Actor,
-    /// Has the same records, and answers when the primary does not; none in a cluster of one.
+    /// Keeps the same records, and responds if the primary does not. `None` on a single node.
     pub backup: Option<Actor>,
 }
 
 impl Owners {
-    /// Of these members.
+    /// Creates the owner selection for `members`.
     pub fn new(members: impl IntoIterator<Item = Actor>) -> Self {
         Owners { members: members.into_iter().collect(), placement: Arc::default() }
     }
@@ -101,8 +100,8 @@ impl KeyOwners {
     }
 }
 
-/// The finalizer of SplitMix64 (Steele, Lea, Flood 2014): every bit of the input turns half of the
-/// output's.
+/// The SplitMix64 finalizer (Steele, Lea, Flood 2014). Each input bit flips about half of the
+/// output bits.
 fn mix(x: u64) -> u64 {
     let x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

@@ -1,4 +1,4 @@
-//! Numbers for reporters, so that a row of an owner table names its actor in two bytes.
+//! Numbers reporters, so that a row of an owner table can identify its actor in two bytes.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -6,8 +6,7 @@ use std::time::{Duration, Instant};
 use super::owner_table::Reporter;
 use crate::base::Actor;
 
-/// A number is given to another actor when its own has not reported for this long, and no row of
-/// any table names it any more.
+/// A number is reused once its actor has been silent this long and no row refers to it.
 const KEPT: Duration = Duration::from_secs(60);
 
 /// Actors and their numbers.
@@ -19,7 +18,7 @@ pub struct Reporters {
 }
 
 impl Reporters {
-    /// The number of `actor`, which reports now; `None` when there are none left.
+    /// Returns the number of `actor` and marks it active, or `None` if no numbers are left.
     pub fn number(&mut self, now: Instant, actor: Actor) -> Option<Reporter> {
         if let Some((number, last_report)) = self.numbers.get_mut(&actor) {
             *last_report = now;
@@ -43,7 +42,7 @@ impl Reporters {
         self.actors.get(usize::from(number.0)).copied().flatten()
     }
 
-    /// Takes numbers back that are not `in_use`.
+    /// Frees the numbers of long-silent actors, unless they are still `in_use`.
     pub fn forget_silent(&mut self, now: Instant, in_use: impl Fn(Reporter) -> bool) {
         let (actors, free) = (&mut self.actors, &mut self.free);
         self.numbers.retain(|_, (number, last_report)| {

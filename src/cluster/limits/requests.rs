@@ -7,33 +7,32 @@ use std::time::{Duration, Instant};
 
 use crate::traffic::{OwnerReply, OwnerRequest};
 
-/// Requests that may be open at once; more are not sent.
+/// Maximum number of open requests. Further requests are not sent.
 const MOST_OPEN: usize = 16_384;
-/// A request waits at least so long per round trip that it may need, however short those are: a
-/// peer's agent has other work as well.
+/// Lower bound on the assumed round-trip time, because a peer's agent also has other work.
 const LEAST: Duration = Duration::from_millis(5);
 /// Minimum interval at which a waiting worker checks that the agent is still running.
 const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// No round trip that is worth waiting for is longer.
+/// Upper bound on the assumed round-trip time.
 const LONGEST: Duration = Duration::from_millis(100);
-/// Permits are waited for until the owner answers that there are none, or another node has taken
-/// its place: see [`crate::cluster::permits`]. By now that has happened, or there is no such node.
+/// Timeout for a permit request. By then the owner has replied or been replaced, unless no node can
+/// take over. See [`crate::cluster::permits`].
 const SUCCEEDED: Duration = Duration::from_secs(1);
 
-/// Id of a request within one machine.
+/// Identifies a request within one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct RequestId(pub u64);
 
-/// Counted since start.
+/// Request counters since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RequestCounts {
-    /// Requests that came.
+    /// All requests from workers.
     pub asked: u64,
-    /// Of them, granted.
+    /// Requests that were granted.
     pub granted: u64,
-    /// Of them, refused.
+    /// Requests that were denied.
     pub refused: u64,
-    /// Of them, not answered in time, or without an owner.
+    /// Requests that timed out, had no owner, or exceeded the limit on open requests.
     pub unanswered: u64,
 }
 
@@ -43,7 +42,7 @@ pub struct PendingRequests {
     open: HashSet<RequestId>,
     /// Deadlines of the requests for permits, earliest first.
     deadlines: VecDeque<(Instant, RequestId)>,
-    /// The slowest round trip to a peer lately, smoothed.
+    /// The slowest recent round trip to a peer, smoothed.
     round_trip: Duration,
     /// Counters since start.
     pub counts: RequestCounts,
@@ -55,13 +54,13 @@ impl PendingRequests {
         MIN_CHECK_INTERVAL.max(self.round_trip.clamp(LEAST, LONGEST) * 4)
     }
 
-    /// Records a round trip to some peer. The smoothed value rises at once and falls slowly.
+    /// Records a round trip to any peer. The smoothed value rises immediately and falls slowly.
     pub fn record_round_trip(&mut self, round_trip: Duration) {
         let smoothed = (self.round_trip * 15 + round_trip) / 16;
         self.round_trip = smoothed.max(round_trip);
     }
 
-    /// The slowest round trip to a peer lately.
+    /// The slowest recent round trip to a peer.
     pub fn round_trip(&self) -> Duration {
         self.round_trip
     }
@@ -85,7 +84,7 @@ impl PendingRequests {
         self.open.contains(&id)
     }
 
-    /// Closes a request that has its `answer`; whether it was still open.
+    /// Closes a request and counts its reply. Returns whether it was still open.
     pub fn close(&mut self, id: RequestId, answer: &OwnerReply) -> bool {
         if !self.open.remove(&id) {
             return false;
@@ -98,12 +97,12 @@ impl PendingRequests {
         true
     }
 
-    /// When the next open request ends.
+    /// The earliest deadline of a permit request.
     pub fn due(&self) -> Option<Instant> {
         self.deadlines.front().map(|(until, _)| *until)
     }
 
-    /// Closes requests whose time is over, and returns them.
+    /// Closes and returns the requests that have timed out.
     pub fn expire(&mut self, now: Instant) -> Vec<RequestId> {
         let mut expired = Vec::new();
         while let Some(&(until, id)) = self.deadlines.front() {

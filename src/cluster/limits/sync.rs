@@ -1,6 +1,6 @@
-//! Use of limits, shared between nodes. Every key has an owner, and a backup, by rendezvous hashing
-//! among the members that share: both fold the reports of all nodes into one level per key, and the
-//! owner sends it to the nodes that report.
+//! Shares rate limit usage between nodes. Rendezvous hashing gives each key an owner and a backup.
+//! Both merge the reports of all nodes into one level per key, and the owner sends that level to
+//! the reporters.
 //!
 //! ```text
 //!   usage ─drain─▶ report ─┬─▶ the owner's table ─ level ─▶ back to the reporter
@@ -11,11 +11,11 @@
 //!
 //! The diagram shows optimistic limits. Exact limits reserve tokens instead (`claims`, `grants`).
 //!
-//! Reports are cumulative, so losing, doubling or reordering them harms nothing. An owner that does
-//! not answer gets the report again; meanwhile what the others take is assumed; then the backup
-//! answers instead, for a while, and the owner gets reports without an answer, lest it miss the use
-//! of a key that other nodes ask it for. A limit that this node does not have is counted as the
-//! reporter has it, so that nodes whose files differ still agree.
+//! Reports are cumulative, so loss, duplication and reordering are harmless. If an owner is silent,
+//! the node deducts the estimated usage of other nodes, resends its report, and finally switches to
+//! the backup for a while. It keeps reporting to the owner, which may still serve other nodes. A
+//! limit that this node lacks is counted with the reporter's parameters, so nodes with different
+//! configurations still agree.
 
 mod catalog;
 mod catch_up;
@@ -60,32 +60,31 @@ use crate::traffic::limiter::meter::Meter;
 use crate::traffic::limiter::ticks::ticks;
 use crate::traffic::{LevelSink, LevelUpdate, UsageReport, UsageSource};
 
-/// Every changed key is reported at least this often (the design's T).
+/// Every changed key is reported at least this often (T in `docs/internals/limits.md`).
 pub const INTERVAL: Duration = Duration::from_millis(200);
-/// Between two polls for urgent reports while there is traffic.
+/// Interval between polls for urgent reports while there is traffic.
 pub const BUSY: Duration = Duration::from_millis(5);
-/// Without traffic for this long the use of limits is polled once per interval only, or when it is
-/// urgent.
+/// After this long without traffic, usage is polled only once per interval, or when it is urgent.
 const QUIET_AFTER: Duration = Duration::from_secs(1);
-/// A poll that comes later than it should by this shows that this node stood still.
+/// A poll that is this late indicates that this node stalled.
 const STALL: Duration = Duration::from_millis(50);
-/// Reports taken from the limiter at once.
+/// Maximum number of reports taken from the limiter in one poll.
 const MOST_DRAINED: usize = 8192;
-/// Bytes that a report costs: a row to the owner, and one to the backup.
+/// Bytes sent per report: one row to the owner and one to the backup.
 const REPORTED: usize = 56;
 
 /// Counters since start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LimitSyncCounts {
-    /// Times that an owner did not answer and its backup took over.
+    /// Failovers from an unresponsive owner.
     pub failovers: u64,
     /// Reports sent again.
     pub resent: u64,
-    /// Reports sent, answered or not.
+    /// Reports sent, whether acknowledged or not.
     pub reported: u64,
     /// Levels sent.
     pub levels: u64,
-    /// Messages to nodes that a key runs low.
+    /// Warnings sent that a key runs low.
     pub low_keys: u64,
 }
 
@@ -121,18 +120,18 @@ pub struct LimitSync {
     reporters: Reporters,
     links: BTreeMap<Actor, OwnerLink>,
     seq: u32,
-    /// Keys with a reporter that got a level only just now, and is to get another one.
+    /// Keys with an outdated reporter whose next level is delayed, because it just received one.
     delayed: BTreeSet<(LimitId, KeySlot)>,
-    /// Keys that run low and went on falling after all members were warned.
+    /// Low keys that kept falling after all members were warned.
     falling: BTreeSet<(LimitId, KeySlot)>,
     out: Outbox,
-    /// Requests and answers, by peer, and when the next may go: many at once go together.
+    /// Queued requests and replies by peer, which are batched under load.
     queued: BTreeMap<Actor, PeerQueue>,
     last_poll: Instant,
     next_poll: Instant,
     next_interval: Instant,
     last_traffic: Option<Instant>,
-    /// Not all use could be reported at the last poll.
+    /// The last poll could not report all usage.
     behind: bool,
     drained: Vec<UsageReport>,
     /// Counters since start.
@@ -140,8 +139,9 @@ pub struct LimitSync {
 }
 
 impl LimitSync {
-    /// For the node `own`, alone; `unix_ms` is the wall clock now, `secret` this node's alone, and
-    /// `interval` the longest time between two reports of a key that changes.
+    /// Creates the state for the node `own`, without peers. `unix_ms` is the current wall-clock
+    /// time, `secret` is a hash seed private to this node, and `interval` is the maximum time
+    /// between reports of a changing key.
     pub fn new(own: Actor, now: Instant, unix_ms: u64, secret: u64, interval: Duration) -> Self {
         LimitSync {
             own,
@@ -190,7 +190,7 @@ impl LimitSync {
         others.fold(self.next_poll, Instant::min)
     }
 
-    /// Something is urgent: the next poll comes as soon as polls may come.
+    /// Schedules the next poll as early as the minimum poll interval allows.
     pub fn poll_soon(&mut self, now: Instant) {
         self.next_poll = self.next_poll.min(now.max(self.last_poll + BUSY));
     }
@@ -219,12 +219,13 @@ impl LimitSync {
         self.send_all_now(now);
     }
 
-    /// Whether all use has been reported, and the owner tables handed over: this node may leave.
+    /// Whether all usage has been reported and the owner tables handed over, so this node may
+    /// leave.
     pub fn has_sent_all(&self) -> bool {
         !self.has_peers() || !self.behind && self.handover.is_done() && self.claims.is_empty()
     }
 
-    /// Makes a poll due that reports all use not reported yet.
+    /// Schedules an immediate poll that reports all outstanding usage.
     pub fn send_all_now(&mut self, now: Instant) {
         (self.next_poll, self.next_interval) = (self.next_poll.min(now), now);
     }
@@ -239,8 +240,8 @@ impl LimitSync {
         &self.owners
     }
 
-    /// Polls this node's use of limits, when it is time; [`LimitSync::payloads`] then has what is
-    /// to be sent. About `bytes` of new reports are sent at the most; whether there were more.
+    /// Polls this node's usage if a poll is due, and queues about `bytes` of new reports at most
+    /// for [`LimitSync::payloads`]. Returns whether more reports are waiting.
     pub fn poll(
         &mut self,
         now: Instant,
@@ -273,7 +274,7 @@ impl LimitSync {
             }
             self.drained = drained;
             if !more {
-                // So that the send budget never runs so low that reports have to wait.
+                // Handover leaves half of the send budget, so that reports never have to wait.
                 self.hand_over(now, levels, bytes.saturating_sub(self.full_budget / 2) / 2);
             }
         }
@@ -281,7 +282,7 @@ impl LimitSync {
         self.check_links(now, usage, levels);
         self.correct_delayed(now, levels);
         if all {
-            // Reports beyond the limit are sent as soon as they may.
+            // Reports that exceeded the budget are sent at the next poll.
             self.next_interval = now + if more { BUSY } else { self.interval };
             self.correct_all(now, levels);
             self.sweep(now, levels);
@@ -294,7 +295,7 @@ impl LimitSync {
         more
     }
 
-    /// Receives reports of a peer.
+    /// Handles a peer's reports.
     pub fn receive_reports(
         &mut self,
         now: Instant,
@@ -306,7 +307,7 @@ impl LimitSync {
         let Some(meter) = self.limit_table(now, limit, Some(reports.counts), levels) else {
             return;
         };
-        // While others are busy this node has to poll often as well, for it sends them levels.
+        // This node sends levels to busy peers, so it must poll frequently too.
         self.last_traffic = Some(now);
         let source = ReportSource { actor: from, seq: reports.seq, wants: reports.seq != 0 };
         for row in reports.rows.iter().take(MOST_REPORTS) {
@@ -318,7 +319,7 @@ impl LimitSync {
         self.poll_soon(now);
     }
 
-    /// Receives levels of an owner.
+    /// Handles levels from an owner.
     pub fn receive_levels(
         &mut self,
         now: Instant,
@@ -336,8 +337,8 @@ impl LimitSync {
             link.drop_superseded(limit, &keys, message.seq);
         }
         for (key, row) in keys.into_iter().zip(&message.rows) {
-            // Only the node that answers for the key at present counts: a backup's level is older
-            // or partial.
+            // Accept levels only from the key's current authority. Another node's level may be
+            // stale or incomplete.
             if self.authority(now, limit, key) == Some(from) {
                 let level = LevelUpdate { level: row.level, acked: row.acked, remote: row.remote };
                 levels.apply_level(now, limit, key, level);
@@ -364,7 +365,7 @@ impl LimitSync {
         self.poll_soon(now);
     }
 
-    /// Keys that this node owns or backs up, and their rows.
+    /// The number of keys that this node owns or backs up, and the number of their rows.
     pub fn rows(&self) -> (usize, usize) {
         self.tables
             .values()
@@ -372,7 +373,7 @@ impl LimitSync {
             .fold((0, 0), |sum, held| (sum.0 + held.0, sum.1 + held.1))
     }
 
-    /// Bytes of all owner tables.
+    /// Memory used by all owner tables, in bytes.
     pub fn bytes(&self) -> usize {
         self.tables.values().map(|table| table.keys.bytes()).sum()
     }
@@ -387,13 +388,13 @@ impl LimitSync {
         self.tables.get(&limit)?.keys.level_of(self.table_time(now), meter, key)
     }
 
-    /// The usual time from a report to its answer, of the slowest owner; zero until there was one.
+    /// The highest smoothed round-trip time to a peer, or zero if none is known.
     pub fn rtt(&self) -> Duration {
         self.links.values().map(OwnerLink::rtt).fold(self.peers.slowest_rtt(), Duration::max)
     }
 
-    /// The node that answers for a key at present: its primary, or the backup while that does not
-    /// answer.
+    /// The node that currently responds to reports of a key: its primary, or its backup while the
+    /// primary is silent or new.
     pub fn authority(&self, now: Instant, limit: LimitId, key: KeyHash) -> Option<Actor> {
         let KeyOwners { primary, backup } = self.owners.of(limit, key)?;
         match backup {
@@ -402,8 +403,8 @@ impl LimitSync {
         }
     }
 
-    /// Whether `backup` answers instead of `primary`: that is silent, or does not have its keys'
-    /// records yet.
+    /// Whether `backup` responds instead of `primary`, because the primary is silent or has not
+    /// received its keys yet.
     fn stands_in(&self, now: Instant, primary: Actor, backup: Actor) -> bool {
         let new = self.newcomers.defers(now, primary, backup);
         self.given_up(now, primary) || (new && !self.given_up(now, backup))
@@ -417,11 +418,11 @@ impl LimitSync {
         TableTime::new(ticks(self.began, now))
     }
 
-    /// Brings a report to the owner and the backup of its key.
+    /// Delivers a report to the owner and the backup of its key.
     fn route(&mut self, now: Instant, report: UsageReport, levels: &dyn LevelSink) {
         let UsageReport { limit, key, .. } = report;
         let Some(KeyOwners { primary, backup }) = self.owners.of(limit, key) else { return };
-        // An owner that was given up may be alive, and answer other nodes: it gets all reports.
+        // After a failover the owner still gets all reports, because it may be serving other nodes.
         let (asked, other) = match backup {
             Some(backup) if self.stands_in(now, primary, backup) => (backup, Some(primary)),
             backup => (primary, backup),

@@ -84,7 +84,7 @@ impl UsageFile {
     }
 }
 
-/// Passes each block to `restore` as it stands at `unix_ms`: refill is subtracted, and blocks of past
+/// Passes each block to `restore`, aged to `unix_ms`: refill is subtracted, and blocks of past
 /// windows are skipped.
 ///
 /// # Errors

@@ -19,7 +19,7 @@ const TEMPORARY: &str = "usage.bin.new";
 /// A larger file is ignored. It would hold about 50 million keys.
 const MAX_SIZE: u64 = 2 << 30;
 
-/// The owner tables to write, and whom to notify afterward.
+/// The owner tables to write, and an optional completion channel.
 type Job = (UsageFile, Option<oneshot::Sender<()>>);
 
 #[derive(Debug)]

@@ -10,8 +10,8 @@ use crate::traffic::limiter::meter::Meter;
 const MIN_REFILL: f64 = 0.001;
 
 impl OwnerTable {
-    /// Counts those of a reporter's `fresh` latest admissions that its row does not include yet, as of
-    /// `granted_at`. Returns the key if any were new.
+    /// Counts a reporter's latest `fresh` admissions as of `granted_at`, skipping any that its row
+    /// already includes. Returns the key if any were new.
     pub fn count_admissions(
         &mut self,
         (now, granted_at): (TableTime, TableTime),

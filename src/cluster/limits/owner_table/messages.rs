@@ -1,5 +1,5 @@
-//! What reporters get of a key's level, and when: those whose view is wrong, and all members when the
-//! key runs low.
+//! Decides when a key's level is sent: to reporters whose view is outdated, and to all members when
+//! the key runs low.
 
 use std::time::Duration;
 
@@ -9,21 +9,21 @@ use super::{Head, KeySlot, OwnerTable, Reporter, decay};
 use crate::base::KeyHash;
 use crate::traffic::limiter::meter::Meter;
 
-/// Between two levels that one reporter gets without having reported.
+/// Minimum interval between unsolicited levels to one reporter.
 pub(super) const PAUSE: Duration = Duration::from_millis(5);
-/// Between two warnings to all members that a key runs low.
+/// Minimum interval between warnings to all members that a key runs low.
 pub(super) const LOW_EVERY: Duration = Duration::from_secs(1);
 
 /// A level for one reporter.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct LevelMessage {
-    /// Of this key.
+    /// The key.
     pub key: KeyHash,
     /// Tokens left.
     pub level: f32,
-    /// The newest total of the reporter's that is in it.
+    /// The reporter's latest total that `level` includes.
     pub acked: u32,
-    /// Tokens per second that the others take.
+    /// Other nodes' usage, in tokens per second.
     pub remote: f32,
 }
 
@@ -32,21 +32,21 @@ pub struct LevelMessage {
 pub enum LowLevel {
     /// At least half of its burst is left.
     No,
-    /// It does, and all members were warned a moment ago.
+    /// The key is low, and all members were warned recently.
     Sent,
-    /// It does, and all members are to be warned.
+    /// The key is low, and all members must be warned.
     Send {
         /// The key.
         key: KeyHash,
         /// Tokens left.
         level: f32,
-        /// Reporters of the key, which get its level anyway.
+        /// The key's reporters, which receive its level anyway and need no warning.
         reporting: Vec<Reporter>,
     },
 }
 
 impl OwnerTable {
-    /// The level for `reporter`; it then counts as sent.
+    /// Returns the level for `reporter`, and records it as sent.
     pub fn level_for(
         &mut self,
         now: TableTime,
@@ -63,9 +63,11 @@ impl OwnerTable {
         Some(LevelMessage { key, level, acked: row.counter.total(), remote: remote as f32 })
     }
 
-    /// Reporters whose view of the key is outdated: it differs by a twentieth of the burst (or by
-    /// any token when `all` is set), and they got no level for a moment. The second is whether
-    /// there are others that got one only just now, so that this has to be called again soon.
+    /// Returns the reporters whose view of the key is off by at least 5% of the burst. With `all`,
+    /// the threshold is 0.5% of the burst or half a token, whichever is larger.
+    ///
+    /// Reporters that just received a level are skipped. The flag is `true` if there were any, in
+    /// which case the caller must call again soon.
     pub fn outdated(
         &self,
         now: TableTime,
@@ -95,7 +97,7 @@ impl OwnerTable {
         (outdated, soon)
     }
 
-    /// Whether a key runs low, and all members are to be warned; that is once a second at the most.
+    /// Checks whether a key runs low. Requests a warning to all members at most once per second.
     pub fn runs_low(&mut self, now: TableTime, meter: &Meter, at: KeySlot) -> LowLevel {
         let Some(head) = self.find(at) else { return LowLevel::No };
         let level = self.level(now, meter, head);

@@ -1,13 +1,13 @@
-//! Rows of an owner table: the reporters of a key, and their counters. All keys' rows lie in one
-//! pool, which grows up to its bound; those of one key are a chain.
+//! The rows of an owner table, which hold each reporter's counter for a key. All rows share one
+//! bounded pool, and the rows of a key form a linked list.
 
 use super::Reporter;
 use crate::cluster::limits::bf16::Bf16;
 use crate::crdt::Counter;
 
-/// No row.
+/// The index that ends a list.
 pub(super) const NONE: u32 = u32::MAX;
-/// Flag in a row's actor: it wants to get the key's level.
+/// Flag in a row's `actor` field: the reporter subscribes to the key's level.
 const WANTS: u16 = 1 << 15;
 
 /// One reporter of one key.
@@ -18,13 +18,13 @@ pub(super) struct Row {
     /// can add up to more than its usage.
     pub(super) share: f32,
     next: u32,
-    /// The level that the reporter last got.
+    /// The level last sent to the reporter.
     pub(super) sent_level: f32,
     /// When the reporter last reported.
     pub(super) reported_at: u32,
     actor: u16,
     pub(super) rate: Bf16,
-    /// When it last got a level, in milliseconds, wrapping.
+    /// When that level was sent, in wrapping milliseconds.
     pub(super) sent_at: u16,
 }
 
@@ -48,13 +48,13 @@ impl Row {
     }
 }
 
-/// The pool.
+/// The pool of rows.
 #[derive(Debug, Default)]
 pub(super) struct Rows {
     rows: Vec<Row>,
     free: u32,
     held: usize,
-    /// How many rows a reporter has, by its number.
+    /// Row counts, indexed by reporter number.
     per_reporter: Vec<u32>,
 }
 
@@ -71,12 +71,12 @@ impl Rows {
         self.rows.capacity() * size_of::<Row>() + self.per_reporter.capacity() * size_of::<u32>()
     }
 
-    /// Whether `reporter` has any.
+    /// Whether `reporter` has any rows.
     pub(super) fn has_rows_of(&self, reporter: Reporter) -> bool {
         self.per_reporter.get(usize::from(reporter.0)).is_some_and(|rows| *rows > 0)
     }
 
-    /// The rows of the chain that begins with `first`.
+    /// Iterates over the list that starts at `first`.
     pub(super) fn chain(&self, first: u32) -> impl Iterator<Item = &Row> {
         let row = |at: u32| self.rows.get(at as usize);
         std::iter::successors(row(first), move |before| row(before.next))
@@ -94,8 +94,7 @@ impl Rows {
         self.rows.get_mut(at as usize)
     }
 
-    /// Puts `row` before the chain that begins with `first`, unless there are `most`; whether it
-    /// found a place.
+    /// Prepends `row` to the list at `first`. Returns `false` if the pool is full at `most` rows.
     pub(super) fn add(&mut self, first: &mut u32, row: Row, most: usize) -> bool {
         let row = Row { next: *first, ..row };
         if let Some(free) = self.rows.get_mut(self.free as usize) {
@@ -115,7 +114,7 @@ impl Rows {
         true
     }
 
-    /// Removes those rows of a chain that have `gone`.
+    /// Removes the rows of a list for which `gone` returns `true`.
     pub(super) fn remove(&mut self, first: &mut u32, gone: impl Fn(&Row) -> bool) {
         let (mut at, mut kept) = (*first, NONE);
         while let Some(row) = self.rows.get_mut(at as usize) {

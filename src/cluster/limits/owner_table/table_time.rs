@@ -1,20 +1,20 @@
-//! Time as the table counts it, small enough to stand in every row.
+//! Compact timestamps for the rows of an owner table.
 
 use std::time::Duration;
 
 use crate::traffic::limiter::ticks::{Ticks, duration};
 
-/// Time as the table counts it.
+/// A point in time, in the units that an owner table uses.
 #[derive(Clone, Copy, Debug)]
 pub struct TableTime {
-    /// By the meter.
+    /// The time in meter ticks.
     pub ticks: Ticks,
-    /// Milliseconds since the same beginning.
+    /// The same time in milliseconds.
     pub(super) ms: u64,
 }
 
 impl TableTime {
-    /// From the meter's ticks.
+    /// Converts from meter ticks.
     pub fn new(ticks: Ticks) -> Self {
         TableTime { ticks, ms: duration(ticks).as_millis() as u64 }
     }

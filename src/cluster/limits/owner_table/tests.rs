@@ -17,7 +17,7 @@ fn meter(rate: f64, burst: f64) -> Meter {
 }
 
 fn at(ms: u64) -> TableTime {
-    // Not at the very beginning: nothing was reported "long ago" then.
+    // Start at 100 s, so that a zero timestamp lies well in the past.
     TableTime::new((100_000 + ms) * MS)
 }
 
@@ -71,7 +71,7 @@ fn rows_of_all_actors_fold_into_one_level() {
     assert_eq!(level(&table, &meter, 10), 110.0);
     let report = table.level_for(at(10), &meter, slot, A).unwrap();
     assert_eq!((report.key, report.level, report.acked), (KEY, 110.0, 50));
-    // B took fifty lately; averaged over half a second that is a hundred a second.
+    // B just used 50 tokens, which averages to 100 per second over 0.5 s.
     assert!((report.remote - 100.0).abs() < 4.0, "{report:?}");
 }
 
@@ -102,7 +102,7 @@ fn the_first_report_of_a_row_and_one_after_a_silence_debit_what_is_recent_only()
 
 #[test]
 fn tokens_refilled_while_there_were_no_reports_are_not_taken_off_afterwards() {
-    // Two that take less than the rate between them, and say so after most of a second.
+    // Two reporters together stay below the rate, and report almost a second late.
     let late = |recent: u32| {
         let (mut table, meter) = (table(), meter(1000.0, 200.0));
         for reporter in [A, B] {
@@ -116,9 +116,9 @@ fn tokens_refilled_while_there_were_no_reports_are_not_taken_off_afterwards() {
         level(&table, &meter, 900)
     };
     assert_eq!(late(2), 196.0);
-    // All of it was taken just now.
+    // All of the usage is recent.
     assert_eq!(late(400), -500.0);
-    // A bucket that others emptied was not full meanwhile: every token counts.
+    // If other nodes drained the bucket, it was not full meanwhile, so every token counts.
     let (mut table, meter) = (table(), meter(1000.0, 200.0));
     let (mut a, mut b) = actors();
     a.spends(&mut table, &meter, 0, 1);
@@ -141,7 +141,7 @@ fn a_debt_has_a_floor() {
 #[test]
 fn a_new_table_adopts_the_lowest_level_that_is_held_and_counts_nothing_twice() {
     let (mut table, meter) = (table(), meter(0.001, 200.0));
-    // The owner before had folded 30 of each into the level that both hold.
+    // The level on both reporters already includes 30 tokens from each.
     let mut fold = |ms, actor, total, recent, held| {
         let report = CounterReport { total, tenure: total, recent };
         table.fold(at(ms), &meter, (KEY, actor, true), report, held).unwrap();
@@ -150,15 +150,15 @@ fn a_new_table_adopts_the_lowest_level_that_is_held_and_counts_nothing_twice() {
     assert_eq!(fold(0, A, 1000, 30, Some(90.0)), 90.0);
     assert_eq!(fold(5, B, 1000, 30, Some(90.0)), 90.0);
     assert_eq!(fold(10, A, 1010, 40, Some(80.0)), 80.0);
-    // The time of adopting is over; a view that is too low does not count any more.
+    // Adoption has ended, so a reporter's lower level is ignored.
     assert_eq!(fold(500, B, 1005, 35, Some(5.0)), 75.0);
 }
 
 #[test]
 fn a_new_table_of_a_slow_limit_takes_nothing_off_twice() {
     let (mut table, meter) = (table(), meter(0.001, 10.0));
-    // Two take turns, and get levels from the key's owner; its backup gets the reports out of
-    // order.
+    // Two reporters alternate and receive levels from the owner. The backup receives their reports
+    // out of order.
     let report = [(B, 1, 8.0), (A, 1, 9.0), (B, 2, 6.0), (A, 2, 7.0)];
     for (actor, total, held) in report {
         let report = CounterReport { total, tenure: total, recent: total };
@@ -216,7 +216,7 @@ fn a_reporter_that_wants_no_answer_gets_no_level() {
 fn a_granted_token_is_counted_once_however_it_is_reported() {
     let (mut table, meter) = (table(), meter(0.001, 5.0));
     let report = |total| CounterReport { total, tenure: total, recent: total };
-    // Three requests at once, of a reporter that has spent nothing yet, then what it spent.
+    // A reporter with no usage sends three concurrent requests, then reports the tokens.
     for left in [4.0, 3.0, 2.0] {
         let (granted, level) = table.grant(at(0), &meter, (KEY, A), report(0), None, 0).unwrap();
         assert!(granted && (level - left).abs() < 0.01);
@@ -225,7 +225,7 @@ fn a_granted_token_is_counted_once_however_it_is_reported() {
         table.fold(at(5), &meter, (KEY, A, true), report(total), None).unwrap();
     }
     assert_eq!(level(&table, &meter, 5).round(), 2.0);
-    // It helped itself to one meanwhile.
+    // The reporter has meanwhile taken one token without a grant.
     table.fold(at(6), &meter, (KEY, A, true), report(4), None).unwrap();
     assert!(table.grant(at(7), &meter, (KEY, B), report(0), None, 0).unwrap().0);
     for reporter in [A, B, A] {
@@ -242,7 +242,7 @@ fn what_was_granted_and_never_taken_comes_back() {
     for _ in 0..3 {
         assert!(table.grant(at(0), &meter, (KEY, A), report(0), None, 0).unwrap().0);
     }
-    // One answer came too late. At first another question may be under way.
+    // One grant arrived too late. It is not refunded yet, since a request may still be in flight.
     table.fold(at(500), &meter, (KEY, A, true), report(2), None).unwrap();
     assert_eq!(level(&table, &meter, 500).round(), 2.0);
     for _ in 0..2 {
@@ -285,7 +285,7 @@ fn what_is_silent_and_full_leaves_and_rows_are_used_again() {
 
 #[test]
 fn a_reporter_is_remembered_until_what_it_took_has_come_back() {
-    // Ten a day; five, a rest, five.
+    // The limit is ten per day. The reporter uses five tokens and then pauses.
     let (mut table, meter) = (table(), meter(10.0 / 86_400.0, 10.0));
     let (mut a, _) = actors();
     a.spends(&mut table, &meter, 0, 5);
@@ -296,14 +296,14 @@ fn a_reporter_is_remembered_until_what_it_took_has_come_back() {
     a.total += 5;
     let report = a.report(9);
     table.fold(at(rested), &meter, (KEY, A, true), report, Some(1.7)).unwrap();
-    // Four hours gave back nearly two.
+    // Four hours refilled almost two tokens.
     assert!((level(&table, &meter, rested) - 10.0 / 6.0).abs() < 0.01);
-    // A day later nothing is left of it.
+    // A day later, the key and its row are gone.
     (0..ROUND).for_each(|_| table.sweep(at(rested + 86_400_000), &meter, 2));
     assert_eq!((table.held(), table.has_rows_of(A)), ((0, 0), false));
 }
 
-/// A node that starts again reports under another boot, and the old one never does.
+/// A restarted node reports under a new boot ID, so its old row is never updated again.
 #[test]
 fn a_silent_reporter_is_kept_until_the_bucket_has_refilled() {
     let (mut table, meter) = (table(), meter(10.0 / 86_400.0, 10.0));
@@ -318,7 +318,7 @@ fn a_silent_reporter_is_kept_until_the_bucket_has_refilled() {
     assert_eq!(sweep(1440), (false, false, 0));
 }
 
-/// An old node that has forgotten a key asks for it by a total of 0.
+/// A legacy node that has forgotten a key requests it with a total of 0.
 #[test]
 fn a_reporter_that_has_forgotten_a_key_gives_no_tokens_back() {
     let (mut table, meter) = (table(), meter(0.001, 10.0));
@@ -347,7 +347,7 @@ fn a_window_is_remembered_to_its_end() {
 #[test]
 fn a_reporter_that_comes_back_after_its_row_was_removed_is_counted_by_what_the_bucket_lacks() {
     let (mut table, meter) = (table(), meter(1.0, 100.0));
-    // Of its own count most has not leaked yet, but the bucket was full before this token.
+    // The reporter's recent count is still high, but the bucket was full before this token.
     let report = CounterReport { total: 70, tenure: 70, recent: 50 };
     table.fold(at(0), &meter, (KEY, A, true), report, Some(99.0)).unwrap();
     assert_eq!(level(&table, &meter, 0), 99.0);
@@ -384,7 +384,7 @@ fn a_key_with_one_reporter_takes_60_bytes_and_a_table_grows_with_its_keys() {
     assert!((1..=10_000).all(|key| {
         table.level_of(at(0), &meter, KeyHash(key)).is_some_and(|level| level == 95.0)
     }));
-    // Less room, and the emptiest stay.
+    // Shrinking the table keeps the emptiest buckets.
     table.fold(
         at(0),
         &meter,
@@ -406,7 +406,7 @@ fn a_copy_goes_on_where_the_giver_stood() {
     b.spends(&mut old, &meter, 0, 30);
     let copies = [old.copy_of(at(0), &meter, KEY).unwrap()];
     assert_eq!(copies[0].totals.len(), 2);
-    // One of them has reported more to the new owner before the copy comes.
+    // One reporter sends more usage to the new owner before the copy arrives.
     a.spends(&mut new, &meter, 0, 5);
     for _ in 0..3 {
         new.merge_copy(at(0), &meter, &copies[0]).unwrap();
@@ -414,7 +414,7 @@ fn a_copy_goes_on_where_the_giver_stood() {
     }
     b.spends(&mut new, &meter, 5, 1);
     assert_eq!(level(&new, &meter, 5).round(), 44.0);
-    // An old copy changes nothing, and a bucket that is full soon is not worth one.
+    // An old copy changes nothing, and a bucket that refills soon is not copied.
     new.merge_copy(at(5), &meter, &copies[0]).unwrap();
     assert_eq!(level(&new, &meter, 5).round(), 44.0);
     let (mut quick, meter) = (table(), self::meter(1000.0, 100.0));

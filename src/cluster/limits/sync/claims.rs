@@ -1,5 +1,5 @@
 //! The requester's side of an exact limit: obtains tokens for this node's workers, and reports to the
-//! owners what became of them.
+//! owners whether they were used.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! The owner's side: each report is folded into its key's level, and whoever needs that level gets it.
+//! The owner's side of an optimistic limit: merges reports into levels, and distributes the levels.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -11,7 +11,7 @@ use crate::crdt::CounterReport;
 use crate::traffic::limiter::meter::Meter;
 use crate::traffic::{LevelSink, LevelUpdate};
 
-/// Source of a report that is folded, and whether it wants an answer.
+/// The sender of a report, and whether it requires a response.
 pub(super) struct ReportSource {
     pub(super) actor: Actor,
     pub(super) seq: u32,
@@ -19,8 +19,7 @@ pub(super) struct ReportSource {
 }
 
 impl LimitSync {
-    /// Folds one report into the owner table, answers it, and sends the level to others that need
-    /// it.
+    /// Merges a report into the owner table, responds to it, and updates other reporters as needed.
     pub(super) fn fold(
         &mut self,
         now: Instant,
@@ -44,14 +43,14 @@ impl LimitSync {
                 self.send_level(now, limit, source.actor, source.seq, message, levels);
             }
         } else if self.owners.of(limit, key).is_none_or(|pair| pair.primary != self.own) {
-            // The owner sends the level to others, though this reporter wants no answer from it.
+            // A backup only records the report. The primary still updates the other reporters.
             return;
         }
         self.correct_views(now, limit, meter, at, false, levels);
         self.check_low(now, limit, meter, at, levels);
     }
 
-    /// Warns all members of a key that runs low, at once and again while it falls.
+    /// Warns all members when a key runs low, and again while it keeps falling.
     pub(super) fn check_low(
         &mut self,
         now: Instant,
@@ -94,7 +93,7 @@ impl LimitSync {
         self.out.levels.entry((to, limit, seq)).or_default().push(row);
     }
 
-    /// Sends a key's level to the reporters that hold a wrong one.
+    /// Sends a key's level to the reporters whose view is outdated.
     fn correct_views(
         &mut self,
         now: Instant,
@@ -140,7 +139,7 @@ impl LimitSync {
         }
     }
 
-    /// Sends levels to the reporters that had got one only a moment before it changed.
+    /// Sends the levels that were delayed because their reporters had just received one.
     pub(super) fn correct_delayed(&mut self, now: Instant, levels: &dyn LevelSink) {
         for (limit, at) in std::mem::take(&mut self.delayed) {
             if let Some(meter) = self.meter(limit, levels) {
@@ -149,7 +148,7 @@ impl LimitSync {
         }
     }
 
-    /// Sends levels to all reporters whose view is off by any token.
+    /// Corrects even small errors in reporters' views, and repeats warnings for falling keys.
     pub(super) fn correct_all(&mut self, now: Instant, levels: &dyn LevelSink) {
         let limits: Vec<LimitId> = self.tables.keys().copied().collect();
         for limit in limits {

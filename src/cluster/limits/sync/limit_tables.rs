@@ -1,7 +1,8 @@
-//! Owner tables by limit: how each limit counts, and how many keys its table may hold.
+//! Manages the owner table of each limit, including its algorithm and capacity.
 //!
-//! Limits that only other nodes have are counted as those report. A node that starts has no limits
-//! of its own yet when the records of all their keys are handed over to it.
+//! A foreign limit is one that only other nodes have, and it is counted with the parameters that
+//! they report. This also covers a starting node, which can receive a handover before it has loaded
+//! its own limits.
 
 use std::time::{Duration, Instant};
 
@@ -13,43 +14,43 @@ use crate::cluster::wire::usage::LimitInfo;
 use crate::traffic::LevelSink;
 use crate::traffic::limiter::meter::Meter;
 
-/// Most limits that only other nodes have.
+/// Maximum number of foreign limits.
 pub(super) const MOST_FOREIGN: usize = 4096;
-/// Keys of all such limits.
+/// Maximum number of keys across all foreign limits.
 const FOREIGN_KEYS: usize = 1 << 18;
 /// The same bound for limits whose `max_keys` a peer or the usage file has stated.
 const STATED_FOREIGN_KEYS: usize = 1 << 24;
-/// Their tables are dropped when there was no report for this long and they are empty.
+/// A foreign limit's table is dropped once it is empty and has had no report for this long.
 pub(super) const FOREIGN_KEPT: Duration = Duration::from_secs(60);
-/// Where other nodes disagree about such a limit, the first spec holds until no node has reported
-/// it for this long.
+/// If peers disagree about a foreign limit, the first spec applies until no node has reported it
+/// for this long.
 pub(super) const AGREED: Duration = Duration::from_secs(5);
 
 /// Owner table of one limit.
 #[derive(Debug)]
 pub(super) struct LimitTable {
     pub(super) keys: OwnerTable,
-    /// How the limit counts: as this node has it, or else as it is reported.
+    /// The limit's algorithm, from the local configuration or else from reports.
     pub(super) counts: Counts,
     pub(super) meter: Meter,
     /// This node has served claims for the limit.
     pub(super) exact: bool,
     /// The limit's `max_keys` on another node.
     stated_max_keys: usize,
-    /// When this node does not have the limit.
+    /// Set for a foreign limit.
     reported: Option<ReportedSpec>,
 }
 
-/// By others.
+/// When peers last reported a foreign limit.
 #[derive(Clone, Copy, Debug)]
 struct ReportedSpec {
     /// Last report of any key.
     last_report: Instant,
-    /// Last report that has the limit count so.
+    /// Last report whose parameters matched the table's.
     agreed: Instant,
 }
 
-/// How much there is of limits that only others have.
+/// The number of foreign limits, and of their keys.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ForeignLimits {
     limits: usize,
@@ -64,7 +65,7 @@ impl ForeignLimits {
 }
 
 impl LimitTable {
-    /// Counts so from now on; a reload has changed the limit, or lost members slow it down.
+    /// Applies new parameters after a reload, or after lost members have reduced the rate.
     fn count(&mut self, now: TableTime, counts: Counts, meter: Meter) {
         if self.meter != meter {
             self.keys.rewrite(now, &self.meter, &meter);
@@ -74,8 +75,8 @@ impl LimitTable {
 }
 
 impl LimitSync {
-    /// Makes sure that `limit` has a table; returns how it counts: as this node has it, or as it is
-    /// reported.
+    /// Creates the table of `limit` if needed, and returns its meter. The local configuration takes
+    /// precedence over the `reported` parameters.
     pub(super) fn limit_table(
         &mut self,
         now: Instant,
@@ -164,7 +165,7 @@ impl LimitSync {
         })
     }
 
-    /// How a limit with a table counts.
+    /// The meter of a limit, from the local configuration or else from its table.
     pub(super) fn meter(&self, limit: LimitId, levels: &dyn LevelSink) -> Option<Meter> {
         match levels.limit_spec(limit, self.began) {
             Some(spec) => Some(spec.meter),
@@ -184,7 +185,7 @@ impl LimitSync {
                     }
                     table.count(table_time, spec.algorithm.into(), spec.meter);
                 }
-                // This node had the limit until a moment ago; others may have it still.
+                // The limit is not configured here, but other nodes may still have it.
                 None => {
                     let reported = table
                         .reported

@@ -1,5 +1,5 @@
-//! What is to be sent: reports, levels, warnings and copies, and workers' requests with their answers,
-//! packed by peer into as few datagrams as will do.
+//! Queues outgoing reports, levels, warnings, copies, requests and replies, and packs them into as
+//! few datagrams per peer as possible.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -15,10 +15,10 @@ use crate::cluster::wire::limits::{
 use crate::cluster::wire::pack;
 use crate::cluster::wire::records::Record;
 
-/// Between two datagrams of requests and answers to one peer.
+/// Minimum interval between datagrams of requests and replies to one peer.
 const TOGETHER: Duration = Duration::from_millis(2);
 
-/// Records to send, by peer; ordered, so that a run with one seed is one run.
+/// Records to send, by peer. The maps are ordered to keep seeded simulations deterministic.
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
     pub(super) reports: BTreeMap<(Actor, LimitId, bool), Vec<ReportRow>>,
@@ -28,7 +28,7 @@ pub(super) struct Outbox {
     pub(super) counts: BTreeMap<LimitId, Counts>,
 }
 
-/// Requests and answers for one peer.
+/// Queued requests and replies for one peer.
 #[derive(Debug)]
 pub(super) struct PeerQueue {
     pub(super) records: Vec<Record>,
@@ -36,13 +36,13 @@ pub(super) struct PeerQueue {
 }
 
 impl LimitSync {
-    /// Queues a request or an answer for `to`: sent at once, but when many come, together.
+    /// Queues a request or reply for `to`. It is sent immediately, or batched under load.
     pub fn enqueue(&mut self, now: Instant, to: Actor, record: Record) {
         let empty = || PeerQueue { records: Vec::new(), next: now };
         self.queued.entry(to).or_insert_with(empty).records.push(record);
     }
 
-    /// Takes what is to be sent now.
+    /// Takes the payloads that are due.
     pub fn payloads(&mut self, now: Instant) -> Vec<(Actor, Vec<u8>)> {
         let out = std::mem::take(&mut self.out);
         let mut records: BTreeMap<Actor, Vec<Record>> = BTreeMap::new();
@@ -85,7 +85,7 @@ impl LimitSync {
         records.into_iter().flat_map(packed).collect()
     }
 
-    /// Records that reports go out which want an answer; returns their number.
+    /// Records outgoing reports that require a response, and returns their sequence number.
     fn record_sent(&mut self, now: Instant, to: Actor, limit: LimitId, rows: &[ReportRow]) -> u32 {
         self.seq = self.seq.wrapping_add(1).max(1);
         let keys = rows.iter().map(|row| KeyHash(u64::from_be_bytes(row.key))).collect();

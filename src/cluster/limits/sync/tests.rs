@@ -11,7 +11,7 @@ const LIMIT: LimitId = LimitId(9);
 const MS: Duration = Duration::from_millis(1);
 const ALGORITHM: Algorithm = Algorithm::TokenBucket(Quota { rate: 0.001, burst: 200.0 });
 
-/// A node's limiter: its reports, and what it received.
+/// A mock limiter that supplies reports and records the updates it receives.
 #[derive(Default)]
 struct Limiter {
     reports: Mutex<Vec<UsageReport>>,
@@ -78,7 +78,7 @@ impl Node {
         let mut sync = LimitSync::new(actor(node), now, 0, node, INTERVAL);
         let limiter = Limiter::default();
         sync.set_members(now, &[1, 2, 3].map(|node| (actor(node), 0)), &limiter);
-        // They have known each other for long.
+        // Make all members established rather than new.
         sync.newcomers = Newcomers::new(actor(node));
         sync.handover = Handover::default();
         sync.next_interval = now;
@@ -129,7 +129,7 @@ fn a_report_goes_to_owner_and_backup_and_only_the_owner_answers() {
     two.receive(now, 1, to(&sent, 2).unwrap());
     three.receive(now, 1, to(&sent, 3).unwrap());
     assert!(three.sync.payloads(now).is_empty());
-    // Nor does the backup take it off its own bucket: it admitted nothing.
+    // The backup's local bucket is unchanged, because it admitted nothing.
     assert!(three.limiter.levels.lock().is_empty() && three.limiter.low_keys.lock().is_empty());
     let answers = two.sync.payloads(now);
     one.receive(now + MS, 2, to(&answers, 1).unwrap());
@@ -196,7 +196,7 @@ fn a_silent_owner_gets_the_report_again_and_then_its_backup_answers() {
     one.limiter.spends(key, 50);
     let mut now = start;
     let sent = one.poll(now);
-    // The backup received as much.
+    // The backup receives the same report.
     three.receive(now, 1, to(&sent, 3).unwrap());
     let mut answers = Vec::new();
     while answers.is_empty() {
@@ -216,7 +216,7 @@ fn a_silent_owner_gets_the_report_again_and_then_its_backup_answers() {
     one.receive(now, 3, to(&answers, 1).unwrap());
     assert_eq!(one.limiter.levels.lock()[0].1.level.round(), 130.0);
     assert_eq!(one.sync.totals.failovers, 1);
-    // For three seconds; then the owner is asked again.
+    // The failover lasts three seconds, and then the owner is used again.
     assert_eq!(one.sync.authority(now, LIMIT, KeyHash(key)), Some(actor(3)));
     let later = now + Duration::from_secs(3);
     assert_eq!(one.sync.authority(later, LIMIT, KeyHash(key)), Some(actor(2)));
@@ -236,12 +236,12 @@ fn an_owner_that_was_given_up_while_it_stood_still_misses_nothing() {
     }
     one.limiter.spends(key, 120);
     let kept = one.poll(now + 5 * MS);
-    // It goes on, and receives what has come in meanwhile; nodes that report to it get the whole.
+    // The owner resumes and receives the queued reports, so its level includes all usage.
     now += 10 * MS;
     two.receive(now, 1, to(&kept, 2).unwrap());
     let sent = two.sync.payloads(now);
     assert!(to(&sent, 1).is_none(), "it was not asked");
-    // A node that does not use the key learns all the same that it runs low.
+    // A node that does not use the key is still warned that it runs low.
     three.receive(now, 2, to(&sent, 3).unwrap());
     assert_eq!(*three.limiter.low_keys.lock(), [KeyHash(key)]);
     two.limiter.spends(key, 30);
@@ -260,7 +260,7 @@ fn a_limit_that_this_node_does_not_have_gets_a_table() {
     let answers = two.sync.payloads(now);
     one.receive(now, 2, to(&answers, 1).unwrap());
     assert_eq!(one.limiter.levels.lock()[0].1.level.round(), 150.0);
-    // It is dropped when there are no reports any more, and no tokens are missing.
+    // The table is dropped once reports have stopped and its buckets are full.
     let poll = |two: &mut Node, from: Duration| {
         (0..64).for_each(|poll| {
             two.poll(now + from + poll * INTERVAL);
@@ -272,7 +272,7 @@ fn a_limit_that_this_node_does_not_have_gets_a_table() {
     assert_eq!(two.sync.bytes(), 0);
 }
 
-/// Files may differ while a change is rolled out, and what was used stays used.
+/// Configurations may differ during a rollout, and usage must be preserved.
 #[test]
 fn the_first_spec_of_a_limit_that_this_node_does_not_have_holds_while_it_is_reported() {
     let now = time::now();
@@ -311,7 +311,7 @@ fn limits_that_this_node_does_not_have_are_bounded() {
         two.sync.receive_reports(now, actor(1), &reports, &two.limiter);
     }
     assert_eq!(two.sync.tables.len(), MOST_FOREIGN);
-    // What can be no limit is none.
+    // Invalid parameters create no table.
     for counts in [
         Counts::Bucket { rate: f64::NAN, burst: 10.0 },
         Counts::Bucket { rate: 1.0, burst: -1.0 },
@@ -348,7 +348,7 @@ fn reports_beyond_the_cap_are_sent_as_soon_as_they_may() {
     let now = now + BUSY;
     assert!(!one.sync.poll(now, &one.limiter, &one.limiter, 1000 * REPORTED));
     assert!(one.limiter.reports.lock().is_empty());
-    // And nothing at all while nothing may be sent.
+    // With no send budget, nothing is drained.
     one.limiter.spends(1, 20);
     one.sync.poll(now + BUSY, &one.limiter, &one.limiter, 0);
     assert_eq!(one.limiter.reports.lock().len(), 1);
