@@ -1,5 +1,5 @@
-//! The key of a client whose traffic counts together: an IPv4 address, or an IPv6 prefix, as one
-//! customer usually has a whole prefix.
+//! The key that groups a client's traffic: an IPv4 address, or an IPv6 prefix, because one customer
+//! usually has a whole prefix.
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -14,7 +14,7 @@ pub(super) fn client_key(client: IpAddr, ipv6_prefix: u8) -> IpAddr {
     }
 }
 
-/// A client as the cluster knows it: the same on every node under the same salt.
+/// The hash that identifies a client in the cluster. It is the same on all nodes with this salt.
 pub(super) fn client_hash(client: IpAddr, salt: u64) -> KeyHash {
     KeyHash(address_hash(salt, client))
 }

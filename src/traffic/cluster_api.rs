@@ -1,5 +1,5 @@
-//! The interface between a node's limiters and its cluster: reports out, levels in. Narrow on
-//! purpose: which node keeps the level of a key, and how it is reached, is the cluster's.
+//! The interface between a node's limiters and its cluster: limiters send reports and receive
+//! levels. Owner selection and transport are deliberately left to the cluster.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,42 +9,42 @@ use super::limiter::meter::Meter;
 use super::plan::Algorithm;
 use crate::base::{KeyHash, LimitId};
 
-/// What this node has admitted for a key. Reports merge by the largest `total`: losing, doubling
-/// or reordering them is harmless.
+/// This node's admissions for a key. The largest `total` wins when reports are merged, so loss,
+/// duplication and reordering are harmless.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct UsageReport {
     /// The limit.
     pub limit: LimitId,
     /// The key.
     pub key: KeyHash,
-    /// Tokens, cumulative, only grows while the process lives.
+    /// Cumulative tokens admitted. It never decreases while the process runs.
     pub total: u64,
-    /// The part of `total` since the node began to track the key (again); stops at its maximum.
+    /// The part of `total` since the node last started tracking the key. It saturates.
     pub tenure: u32,
-    /// How many of the tokens still matter to a node that learns of the key for the first time, or
-    /// after a silence; the others have long been refilled.
+    /// The tokens that have not refilled yet. An owner uses this for a first report, or after a
+    /// silence.
     pub recent: u32,
-    /// The level as this node has it; `None` until the key's owner has answered once.
+    /// This node's level, or `None` until the key's owner has responded.
     pub level: Option<f32>,
 }
 
-/// The answer of a key's owner.
+/// A level sent by a key's owner.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct LevelUpdate {
-    /// Tokens left over the whole cluster; below zero when more was admitted than there was.
+    /// Tokens left across the cluster. Negative after over-admission.
     pub level: f32,
-    /// The low bits of the newest `total` of this node's that is in `level`.
+    /// The low bits of this node's latest `total` that `level` includes.
     pub acked: u32,
-    /// Tokens per second that the other nodes take at present.
+    /// Other nodes' current usage, in tokens per second.
     pub remote: f32,
 }
 
 /// How many nodes share the limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClusterSize {
-    /// Alive nodes, this one included.
+    /// Live nodes, including this one.
     pub alive: usize,
-    /// Nodes that are or should be there: those alive, those that failed and did not leave.
+    /// Live nodes, plus nodes that failed without leaving.
     pub known: usize,
 }
 
@@ -52,13 +52,13 @@ impl ClusterSize {
     /// A node that never had a peer.
     pub const ALONE: ClusterSize = ClusterSize { alive: 1, known: 1 };
 
-    /// No peer is alive, though there should be some.
+    /// Whether the node has known peers, but none is alive.
     pub fn isolated(self) -> bool {
         self.alive <= 1 && self.known > 1
     }
 }
 
-/// Reports out: what this node admitted.
+/// Supplies this node's usage reports to the cluster.
 pub trait UsageSource: Send + Sync {
     /// Moves to `out` up to `most` reports that are urgent (a threshold of the limit was passed),
     /// or, when `all` is set, all that changed since they were last sent.
@@ -67,8 +67,9 @@ pub trait UsageSource: Send + Sync {
     /// The report of one key as it is now, when the key is tracked.
     fn report(&self, now: Instant, limit: LimitId, key: KeyHash) -> Option<UsageReport>;
 
-    /// Has `wake` called when a threshold is passed, once between two drains: on a worker's thread,
-    /// so it must be quick. Without it, thresholds are noticed by the next drain.
+    /// Registers `wake`, which is called when a threshold is passed, at most once between drains.
+    /// It is also called when an exact limit has an outcome to report. It runs on a worker thread,
+    /// so it must be quick. Without it, the next drain notices passed thresholds.
     fn on_urgent(&self, _wake: Box<dyn Fn() + Send + Sync>) {}
 
     /// Moves the outcomes of requests under exact limits to `out`, oldest first.
@@ -86,25 +87,23 @@ pub trait UsageSource: Send + Sync {
     fn save_buckets(&self, _now: Instant, _save: &mut dyn FnMut(SavedBuckets)) {}
 }
 
-/// Levels in: what the cluster as a whole has left.
+/// Receives cluster-wide levels from the owners of keys.
 pub trait LevelSink: Send + Sync {
-    /// The owner of a key has sent its level.
+    /// Applies a level from the key's owner.
     fn apply_level(&self, now: Instant, limit: LimitId, key: KeyHash, update: LevelUpdate);
 
-    /// The owner of a key has sent word that it runs low: from now on this node reports what it
-    /// takes of it, however little. A key that was not tracked here is tracked from now on, at
-    /// `level`.
+    /// Applies the owner's warning that a key runs low. This node then reports even small usage of
+    /// the key. An untracked key is inserted at `level`.
     fn apply_low_level(&self, now: Instant, limit: LimitId, key: KeyHash, level: f32);
 
-    /// The owner of a key has not answered for `during` more: what the other nodes take meanwhile,
-    /// as far as it is known, is taken from the bucket.
+    /// Deducts other nodes' estimated usage from the bucket, because the key's owner has been
+    /// silent for a further `during`.
     fn apply_owner_silence(&self, now: Instant, limit: LimitId, key: KeyHash, during: Duration);
 
-    /// How many nodes share the limits from now on.
+    /// Sets the number of nodes that share the limits.
     fn set_cluster_size(&self, now: Instant, size: ClusterSize);
 
-    /// How `limit` counts, its meter by ticks since `start`; `None` for a limit that this node does
-    /// not have.
+    /// The spec of `limit`, with ticks counted from `start`. `None` if this node lacks the limit.
     fn limit_spec(&self, limit: LimitId, start: Instant) -> Option<LimitSpec>;
 
     /// Sets whether any peer is running. Unlike the cluster size, this includes peers that are leaving.
@@ -170,18 +169,18 @@ pub struct SavedBuckets {
     pub used: Vec<(KeyHash, f32)>,
 }
 
-/// How a limit counts.
+/// The parameters of a limit.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct LimitSpec {
-    /// As configured.
+    /// The configured algorithm.
     pub algorithm: Algorithm,
-    /// As it counts at present: slower, perhaps, while members are lost.
+    /// The current meter, whose rate may be reduced while members are unreachable.
     pub meter: Meter,
-    /// Most keys that are tracked.
+    /// Maximum number of tracked keys.
     pub keys: usize,
 }
 
-/// The cluster of a node without one: takes no reports and answers no requests.
+/// A no-op implementation for a node without a cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct NoCluster;
 

@@ -1,8 +1,8 @@
-//! One rate limit: decides by its own table, at once, and records what it admitted for the owners
-//! that keep the levels of keys over the whole cluster.
+//! One rate limit. It decides from its local table, or requires a token from the key's owner in
+//! exact mode, and records its admissions for the owners that track cluster-wide usage.
 //!
-//! What a limiter knows of its clients outlives its plan: its successor goes on with it, and a
-//! client that still waits in the old one's queue takes tokens from the same buckets.
+//! A limiter's state persists across reloads. Its successor shares the state, so a client that is
+//! still queued in the old limiter takes tokens from the same buckets.
 
 pub(in crate::traffic) mod counts;
 mod decision;
@@ -53,8 +53,8 @@ pub use decision::Decision;
 pub(in crate::traffic) use decision::Grant;
 pub(in crate::traffic) use remaining::Remaining;
 
-/// One rate limit, shared by all workers. Of itself it is one process's: what it shares with other
-/// nodes goes through [`LimiterRegistry`](super::LimiterRegistry).
+/// One rate limit, shared by all workers. It is local to the process unless it is registered with a
+/// [`LimiterRegistry`](super::LimiterRegistry), which connects it to other nodes.
 ///
 /// ```
 /// use std::time::{Duration, Instant};
@@ -97,16 +97,16 @@ pub struct Limiter {
     spec: TableSpec,
     exempt: Networks<()>,
     salt: u64,
-    /// Salts names, so that none is ever taken for an address.
+    /// A separate salt for identities, so that their keys differ from address keys.
     name_salt: u64,
     secret: u64,
     state: Arc<State>,
-    /// Notified when a report becomes urgent; a limit of this node alone has none.
+    /// Notified when a report becomes urgent. Not set for limits with node scope.
     wakeup: OnceLock<Arc<CoalescedWakeup>>,
     owner_client: OnceLock<Arc<dyn OwnerClient>>,
-    /// Alive nodes that share the limit, this one included.
+    /// The number of live nodes that share the limit, including this one.
     nodes: AtomicU32,
-    /// The share of the rate that holds now, in 65536ths; 0 refuses all.
+    /// The share of the rate that currently applies, in 1/65,536 units. 0 rejects everything.
     rate_share: AtomicU32,
     /// Set for limits with cluster scope.
     exact: OnceLock<Arc<ExactChannel>>,
@@ -126,34 +126,34 @@ pub(in crate::traffic) struct OtherIds {
     pub(in crate::traffic) previous: Option<LimitId>,
 }
 
-/// What outlives a plan.
+/// The state that persists across reloads.
 struct State {
     origin: ClockOrigin,
     table: Table,
-    /// How the table counts.
+    /// The spec that the table currently uses.
     spec: Mutex<TableSpec>,
-    /// Sets with something unreported.
+    /// Sets with unreported usage.
     dirty: DirtyBits,
-    /// Sets with something that should be reported at once.
+    /// Sets with usage that should be reported immediately.
     urgent: DirtyBits,
     /// Reports of evicted keys that wait for the next drain.
     evicted: Mutex<Vec<UsageReport>>,
     counts: Counts,
-    /// Who was refused lately.
+    /// Recently rejected clients.
     refusals: Refusals,
 }
 
-/// The moment at which a limiter's time begins.
+/// The start of a limiter's clock.
 #[derive(Clone, Copy, Debug)]
 pub struct ClockOrigin {
-    /// By the monotonic clock.
+    /// The time on the monotonic clock.
     pub at: Instant,
-    /// The same moment by the wall clock, in milliseconds since 1970: fixed windows are cut by it.
+    /// The same time in Unix milliseconds, which aligns fixed windows.
     pub unix_ms: u64,
 }
 
 impl From<Instant> for ClockOrigin {
-    /// Windows are cut from this moment on.
+    /// Aligns fixed windows to `at` instead of the wall clock.
     fn from(at: Instant) -> Self {
         ClockOrigin { at, unix_ms: 0 }
     }
@@ -166,8 +166,9 @@ impl fmt::Debug for Limiter {
 }
 
 impl Limiter {
-    /// `salt` is the cluster's and makes a client's key the same on every node; `secret` is this
-    /// node's alone and keeps others from choosing which clients share a set of the table.
+    /// Creates a limiter. `salt` is cluster-wide, so a client has the same key on every node.
+    /// `secret` is private to this node, and prevents others from choosing which clients share a
+    /// table set.
     pub fn new(plan: LimitPlan, salt: u64, secret: u64, origin: impl Into<ClockOrigin>) -> Self {
         let origin = origin.into();
         let spec = TableSpec::new(&plan, origin, 0);
@@ -185,9 +186,9 @@ impl Limiter {
         Limiter::with(plan, spec, (salt, secret), Arc::new(state))
     }
 
-    /// The limiter that will take this one's place when it is passed to
-    /// [`LimiterRegistry::replace`](super::LimiterRegistry::replace): what clients have used stays
-    /// used, as far as both plans tell them apart alike.
+    /// Creates the limiter that replaces this one when it is passed to
+    /// [`LimiterRegistry::replace`](super::LimiterRegistry::replace). Usage is preserved if both
+    /// plans key clients in the same way.
     pub fn succeed(&self, plan: LimitPlan, origin: impl Into<ClockOrigin>) -> Self {
         let (origin, old) = (origin.into(), &self.plan);
         let alike = plan.key == old.key
@@ -195,13 +196,13 @@ impl Limiter {
         if !alike {
             return self.begin_anew(plan, origin);
         }
-        // Windows stay cut where they were: the owners of keys, here or elsewhere, know no others.
+        // Keep the original window alignment, because the key owners still use it.
         let spec = TableSpec::new(&plan, self.state.origin, self.ticks(origin.at));
         Limiter::with(plan, spec, (self.salt, self.secret), Arc::clone(&self.state))
     }
 
-    /// As [`Limiter::succeed`], for a plan that tells clients apart otherwise: none has used
-    /// anything yet.
+    /// Like [`Limiter::succeed`], but starts with no usage, for a plan that keys clients
+    /// differently.
     pub(super) fn begin_anew(&self, plan: LimitPlan, origin: impl Into<ClockOrigin>) -> Self {
         let fetch = self.state.table.fetch();
         Limiter::new(plan, self.salt, self.secret, origin).fetching(fetch)
@@ -235,8 +236,7 @@ impl Limiter {
         }
     }
 
-    /// The same, but the part of its table that a decision needs is fetched by `fetch` while what
-    /// needs no memory is done.
+    /// Sets the function that prefetches table memory for a decision.
     pub fn fetching(mut self, fetch: Fetch) -> Self {
         if let Some(state) = Arc::get_mut(&mut self.state) {
             state.table.fetch_by(fetch);
@@ -244,9 +244,9 @@ impl Limiter {
         self
     }
 
-    /// May `client`, an address or a whole [`LimitSubject`], connect? Takes a token if so. Never
-    /// waits for anything but another decision in the same shard of the table, and allocates
-    /// nothing but what a shard needs to grow. In shadow mode every client may.
+    /// Decides whether `client`, an address or a [`LimitSubject`], may connect, and takes a token
+    /// if so. Blocks only on the lock of one table shard, and allocates only when the shard grows.
+    /// In shadow mode, every client is admitted.
     pub fn admit<'a>(&self, client: impl Into<LimitSubject<'a>>, now: Instant) -> Decision {
         let client = client.into();
         let decision = self.decide(client, now);
@@ -256,7 +256,7 @@ impl Limiter {
         self.finish(decision)
     }
 
-    /// The way to the owner after [`Decision::Ask`].
+    /// The client for querying the owner after [`Decision::Ask`].
     pub fn asker(&self) -> &dyn OwnerClient {
         self.owner_client.get().map_or(&NoCluster, |owner_client| &**owner_client)
     }
@@ -267,7 +267,7 @@ impl Limiter {
         self.finish(self.apply_reply(request, reply, now))
     }
 
-    /// Counts refusals, and admits all the same in shadow mode.
+    /// Counts rejections, and turns them into admissions in shadow mode.
     fn finish(&self, decision: Decision) -> Decision {
         if !matches!(decision, Decision::Refuse { .. }) {
             return decision;
@@ -276,16 +276,16 @@ impl Limiter {
             self.count_refused();
             return Decision::Admit;
         }
-        // A client that may still wait in the queue is refused only when the queue does.
+        // With `Action::Delay`, the queue counts the rejection if it becomes final.
         if !matches!(self.plan.action, Action::Delay { .. }) {
             self.count_refused();
         }
         decision
     }
 
-    /// After a refusal by a limit with [`Action::Delay`]: a place to wait for a token, or `None`
-    /// (a refusal) when all places are taken. The waiter sleeps, asks [`QueuePlace::admit`], and
-    /// gives up after the action's `max`.
+    /// Enters the queue after a rejection by a limit with [`Action::Delay`]. Returns `None` and
+    /// counts a rejection if the queue is full. The caller sleeps, retries with
+    /// [`QueuePlace::admit`], and gives up after the action's `max`.
     pub fn enter_queue(self: &Arc<Self>) -> Option<QueuePlace> {
         if !self.queue.enter() {
             self.count_refused();
@@ -295,17 +295,17 @@ impl Limiter {
         Some(QueuePlace::new(Arc::clone(self)))
     }
 
-    /// The limit.
+    /// The limit's plan.
     pub fn plan(&self) -> &LimitPlan {
         &self.plan
     }
 
-    /// What was done so far, by its predecessors as well.
+    /// Cumulative counters, including those inherited across reloads.
     pub fn counts(&self) -> LimitCounts {
         LimitCounts { keys: self.state.table.held(), ..self.state.counts.sum() }
     }
 
-    /// Bytes that the table has taken: it grows with the keys that have to be remembered.
+    /// The table's memory usage in bytes. It grows with the number of tracked keys.
     pub fn bytes(&self) -> usize {
         self.state.table.bytes()
     }
@@ -335,23 +335,24 @@ impl Limiter {
         self.exempt.find(address).is_some()
     }
 
-    /// The key of a client that is known by `value` under a salt from [`Limiter::salt_for`].
+    /// The key of a client identified by `value`, with a salt from [`Limiter::salt_for`].
     pub(super) fn key_of_value(&self, salt: u64, value: &[u8]) -> TableKey {
         TableKey::new(stable_hash(salt, value))
     }
 
-    /// Salts one kind of values: none is ever taken for an address, or for a value of another kind.
+    /// Returns a salt for one kind of value, so its keys differ from addresses and from other
+    /// kinds.
     pub(super) fn salt_for(&self, kind: &str) -> u64 {
         stable_hash(self.salt, kind.as_bytes())
     }
 
-    /// Where two shards are locked at once, that of the lesser limiter is locked first. A limit on
-    /// all clients comes last, so that its one bucket is held the shortest.
+    /// The order in which limiters' shards must be locked, lowest first. A rule-wide limit comes
+    /// last, so that its single bucket is locked for the shortest time.
     pub(super) fn lock_order(&self) -> (bool, usize) {
         (self.plan.key == LimitKey::Rule, Arc::as_ptr(&self.state).addr())
     }
 
-    /// Sets the way to the owners.
+    /// Sets the client for querying key owners.
     pub(super) fn set_owner_client(&self, owner_client: &Arc<dyn OwnerClient>) {
         let _ = self.owner_client.set(Arc::clone(owner_client));
     }
@@ -369,7 +370,7 @@ impl Limiter {
         let _ = self.other_ids.set(ids);
     }
 
-    /// Whether what `other` knows of its clients is this one's as well.
+    /// Whether both limiters use the same table and counters.
     pub(super) fn shares_state_with(&self, other: &Limiter) -> bool {
         Arc::ptr_eq(&self.state, &other.state)
     }
@@ -386,7 +387,7 @@ impl Limiter {
         self.state.table.highest_total()
     }
 
-    /// Keys that it may hold.
+    /// Maximum number of tracked keys.
     pub(super) fn keys(&self) -> usize {
         self.spec.keys
     }
@@ -401,7 +402,7 @@ impl Limiter {
 }
 
 impl TableSpec {
-    /// How a table counts by `plan` from `since` on, ticks having begun at `origin`.
+    /// The spec for `plan`, effective from `since`, with ticks counted from `origin`.
     fn new(plan: &LimitPlan, origin: ClockOrigin, since: Ticks) -> Self {
         let keys = match plan.key {
             LimitKey::Client | LimitKey::Identity => plan.max_keys as usize,

@@ -1,5 +1,5 @@
-//! Traffic: access, rate limits, connection caps and bandwidth. Pure: takes `now`, knows no socket
-//! and no task.
+//! Access control, rate limits, connection caps and bandwidth limits. This module is pure: it takes
+//! `now` as an argument, and uses no sockets or tasks.
 //!
 //! ```text
 //!   client ─ Bans ─ Access ─ ConnectionCaps ─ Limiter ─ relay, paced by Pacer and ClientPacers

@@ -1,5 +1,5 @@
-//! Access, limits, caps and bandwidth of a rule, as planned (the configuration as written is
-//! `config`'s).
+//! The validated access, limit, cap and bandwidth settings of a rule. The `config` module has the
+//! configuration as written.
 
 use std::num::{NonZeroU32, NonZeroU64};
 use std::time::Duration;
@@ -8,31 +8,31 @@ use ipnet::IpNet;
 
 use crate::base::LimitId;
 
-/// IPv6 clients count together by this many bits, unless something else is asked for.
+/// The default prefix length by which IPv6 clients are grouped.
 pub const IPV6_PREFIX: u8 = 64;
-/// Keys that a limit tracks, about 7 MB, unless something else is asked for.
+/// The default maximum number of keys that a limit tracks, which takes about 7 MB.
 pub const MAX_KEYS: u32 = 131_072;
 
 /// A rate limit of one rule.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LimitPlan {
-    /// The same on every node.
+    /// The limit's ID, which is the same on every node.
     pub id: LimitId,
-    /// How tokens come and go.
+    /// The rate limiting algorithm and its parameters.
     pub algorithm: Algorithm,
-    /// Whose tokens count together.
+    /// Whether the limit is cluster-wide or per node.
     pub scope: LimitScope,
     /// What shares one bucket.
     pub key: LimitKey,
-    /// What happens to a refused connection.
+    /// What happens to a connection over the limit.
     pub action: Action,
     /// IPv6 clients are grouped by this many bits.
     pub ipv6_prefix: u8,
-    /// Clients that are never limited nor tracked.
+    /// Clients that are neither limited nor tracked.
     pub exempt: Vec<IpNet>,
-    /// Count and report, refuse no client.
+    /// Whether to only count and report rejections, without enforcing them.
     pub shadow: bool,
-    /// Bound of the table.
+    /// Maximum number of tracked keys.
     pub max_keys: u32,
     /// How the nodes of a cluster share it.
     pub sharing: Sharing,
@@ -43,53 +43,53 @@ pub struct LimitPlan {
 pub struct Sharing {
     /// Whether a decision waits for the key's owner.
     pub consistency: Consistency,
-    /// What holds while members are lost.
+    /// The rate that applies while members are unreachable.
     pub on_partition: OnPartition,
-    /// What holds while no peer is alive.
+    /// The rate that applies while no peer is alive.
     pub on_isolated: OnIsolated,
 }
 
 /// Whether a decision waits for the key's owner.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Consistency {
-    /// Strict for limits of at most 100 per second whose burst all nodes together could pass by far
-    /// before they have reports of each other.
+    /// Strict for limits of at most 100 per second whose burst the nodes could far exceed before
+    /// they learn of each other's usage, and optimistic otherwise.
     #[default]
     Auto,
-    /// Never waits.
+    /// Decides from the local table without waiting.
     Optimistic,
-    /// Always waits.
+    /// Waits for the key's owner to grant each token.
     Strict,
 }
 
 /// The rate of a limit while members are lost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnPartition {
-    /// The whole rate, on each side.
+    /// Each side of a partition gets the full rate.
     #[default]
     Full,
-    /// The alive members' share of the rate.
+    /// Each side gets a share of the rate in proportion to its live members.
     Proportional,
 }
 
 /// The rate of a limit on a node that has peers and reaches none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnIsolated {
-    /// The whole rate.
+    /// The full rate.
     #[default]
     LocalFull,
-    /// This node's even share of the rate.
+    /// This node's equal share of the rate.
     LocalShare,
-    /// Nothing.
+    /// All requests are rejected.
     Deny,
 }
 
-/// How a limit counts.
+/// A rate limiting algorithm.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Algorithm {
-    /// Refilled steadily up to a burst.
+    /// A bucket that refills steadily, up to a burst.
     TokenBucket(Quota),
-    /// So many per window, windows aligned to the node's start.
+    /// A fixed number of admissions per window, with windows aligned to the wall clock.
     FixedWindow {
         /// Admissions per window.
         limit: NonZeroU32,
@@ -103,7 +103,7 @@ pub enum Algorithm {
 pub struct Quota {
     /// Tokens per second, finite and above 0.
     pub rate: f64,
-    /// Most tokens that can be saved, at least 1.
+    /// The bucket's capacity in tokens, at least 1.
     pub burst: f64,
 }
 
@@ -118,9 +118,9 @@ impl Quota {
 /// Whose admissions a limit counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LimitScope {
-    /// All nodes' together.
+    /// Admissions on all nodes count together.
     Cluster,
-    /// This node's alone.
+    /// Each node counts its own admissions.
     Node,
 }
 
@@ -131,34 +131,34 @@ pub enum LimitKey {
     Client,
     /// One bucket for the whole rule.
     Rule,
-    /// Each client identity; clients without one by their address.
+    /// Each client identity. Clients without one are keyed by address.
     Identity,
 }
 
 /// What happens to a connection over the limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Orderly close.
+    /// Closes the connection gracefully.
     Reject,
-    /// Reset.
+    /// Resets the connection.
     Drop,
-    /// Waits for a token, then is rejected.
+    /// Queues the connection for a token, and rejects it if none arrives in time.
     Delay {
-        /// Connections that may wait at once, per limit.
+        /// Maximum number of waiting connections per limit.
         queue: u32,
         /// Longest wait.
         max: Duration,
     },
 }
 
-/// Caps on connections at once.
+/// Caps on concurrent connections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CapsPlan {
     /// Per client address.
     pub per_client: Option<NonZeroU32>,
     /// Over all clients of the rule.
     pub total: Option<NonZeroU32>,
-    /// The rule's id, when the caps are over all nodes together; `None`: each node has its own.
+    /// The rule's ID if the caps are cluster-wide, or `None` if they are per node.
     pub shared: Option<LimitId>,
 }
 
@@ -169,7 +169,7 @@ pub struct BandwidthPlan {
     pub client: Rates,
     /// Shared by all connections to one backend.
     pub backend: Rates,
-    /// The rule's id, when all nodes share the rates; `None`: each node has its own.
+    /// The rule's ID if the rates are cluster-wide, or `None` if they are per node.
     pub shared: Option<LimitId>,
 }
 
@@ -182,13 +182,13 @@ pub struct Rates {
     pub download: Option<NonZeroU64>,
 }
 
-/// Networks that may, and may not, connect: the more specific network wins; with an `allow` list,
-/// no others may.
+/// Allowed and denied networks. The most specific match wins. If `allow` is not empty, unmatched
+/// clients are denied.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AccessPlan {
-    /// Those that may.
+    /// Networks that may connect.
     pub allow: Vec<IpNet>,
-    /// Those that may not.
+    /// Networks that may not connect.
     pub deny: Vec<IpNet>,
 }
 

@@ -1,11 +1,11 @@
-//! Names that this module had in 0.1.0, for programs that were written against it.
+//! Aliases for this module's 0.1.0 names, kept for backward compatibility.
 
 use super::{
     AuthzDecision, ClockOrigin, Destination, LimitSubject, OwnerFuture, OwnerReply, OwnerRequest,
     ShorthandError,
 };
 
-// A trait can have no deprecated alias.
+// A trait cannot have a deprecated alias.
 #[doc(hidden)]
 pub use super::OwnerClient as Asking;
 

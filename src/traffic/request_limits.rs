@@ -1,9 +1,8 @@
-//! The limits that a request has to pass, its rule's and its route's: all of them admit it, or it
-//! takes from none.
+//! Applies the limits of a request's rule and route atomically: either all of them admit the
+//! request, or it takes a token from none.
 //!
-//! What was admitted is reported to the cluster by counters that only grow, so nothing can be given
-//! back. Therefore the shards of all the request's keys are locked, each limit is asked whether it
-//! would admit, and only then are tokens taken.
+//! Admissions are reported through counters that only increase, so a token cannot be returned. The
+//! shards of all the request's keys are therefore locked and checked before any token is taken.
 //!
 //! ```text
 //!   admit ─ lock a ─ a.check ─ lock b ─ b.check ─┬─ all admit ─ b.take, unlock b ─ a.take, unlock a
@@ -32,7 +31,7 @@ use super::limiter::table::TableKey;
 use super::limiter::{Decision, Grant, Remaining};
 use super::{Action, LimitSubject, OwnerRequest};
 
-/// Limits that one request may have at most.
+/// Maximum number of limits on one request.
 pub const MOST_REQUEST_LIMITS: usize = 8;
 
 /// The limits that a request has to pass.
@@ -40,22 +39,22 @@ pub const MOST_REQUEST_LIMITS: usize = 8;
 pub struct RequestLimits {
     /// In the order in which they are locked.
     limits: Box<[Arc<RequestLimit>]>,
-    /// Whether one of them is told of with every answer.
+    /// Whether any limit is advertised in every response.
     told: bool,
 }
 
-/// What a request counts by, for each of its limits.
+/// A request's key for each of its limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestKeys([Option<TableKey>; MOST_REQUEST_LIMITS]);
 
 /// The decision about a request.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum RequestDecision {
-    /// It is admitted, and counted by all limits.
+    /// The request is admitted, and counted by all limits.
     Admit,
-    /// It is refused, and no limit has counted it.
+    /// The request is rejected, and takes no token from any limit.
     Refuse(LimitExceeded),
-    /// A key's owner has to be asked: [`RequestLimits::wait`].
+    /// A key's owner must be queried. Continue with [`RequestLimits::wait`].
     Ask {
         /// The limit, see [`RequestLimits::get`].
         limit: usize,
@@ -64,22 +63,22 @@ pub enum RequestDecision {
     },
 }
 
-/// A refusal by a limit.
+/// A rejection by a limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LimitExceeded {
-    /// The limit that refuses for the longest, see [`RequestLimits::get`].
+    /// The limit with the longest wait, as an index for [`RequestLimits::get`].
     pub limit: usize,
-    /// When all limits would admit the request, if no other takes the tokens.
+    /// The time until all limits would admit the request, if no other request takes the tokens.
     pub retry_after: Duration,
 }
 
-/// What a client has left of a limit, as the fields `RateLimit-Policy` (`q`, `w`) and `RateLimit`
-/// (`r`, `t`) say it.
+/// A client's remaining quota, for the `RateLimit-Policy` (`q`, `w`) and `RateLimit` (`r`, `t`)
+/// headers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct QuotaLeft {
     /// The limit, see [`RequestLimits::get`].
     pub limit: usize,
-    /// `q`: requests per window, or those of a full bucket.
+    /// `q`: requests per window, or the size of the bucket.
     pub quota: u64,
     /// `w`: the window in seconds, or how long an empty bucket takes to fill.
     pub window: u64,
@@ -93,39 +92,39 @@ pub struct QuotaLeft {
 #[derive(Clone, Copy, Debug, Default)]
 struct Replies {
     granted: [Option<Grant>; MOST_REQUEST_LIMITS],
-    /// Nobody replied, and this node decides alone.
+    /// No owner replied, so the local table decides.
     alone: [bool; MOST_REQUEST_LIMITS],
 }
 
 impl RequestLimits {
-    /// `limits` in any order, [`MOST_REQUEST_LIMITS`] of them at most: what is beyond is left out,
-    /// and so is a limit that is there already.
+    /// Combines `limits`, given in any order. Duplicates, and any limits beyond
+    /// [`MOST_REQUEST_LIMITS`], are dropped.
     pub fn new(limits: impl IntoIterator<Item = Arc<RequestLimit>>) -> Self {
         let mut limits: Vec<_> = limits.into_iter().take(MOST_REQUEST_LIMITS).collect();
         limits.sort_by_key(|limit| limit.limiter().lock_order());
-        // Its shard cannot be locked twice.
+        // A duplicate would lock the same shard twice.
         limits.dedup_by(|a, b| a.limiter().shares_state_with(b.limiter()));
         let told = limits.iter().any(|limit| limit.plan().told);
         RequestLimits { limits: limits.into(), told }
     }
 
-    /// Whether answers to admitted requests tell of one of them.
+    /// Whether responses to admitted requests advertise any of the limits.
     pub fn are_told(&self) -> bool {
         self.told
     }
 
-    /// Whether there are none.
+    /// Whether there are no limits.
     pub fn is_empty(&self) -> bool {
         self.limits.is_empty()
     }
 
-    /// The limit that a decision names.
+    /// Returns the limit at the index given in a decision.
     pub fn get(&self, limit: usize) -> &RequestLimit {
         &self.limits[limit]
     }
 
-    /// What a request of `client` counts by; `header` looks up the value of a header by its name, in
-    /// lower case.
+    /// Computes the keys of a request from `client`. `header` looks up a header's value by its
+    /// lowercase name.
     pub fn keys<'h>(
         &self,
         client: LimitSubject<'_>,
@@ -141,13 +140,14 @@ impl RequestLimits {
         RequestKeys(keys)
     }
 
-    /// Is the request admitted? Takes a token of each limit if so, else of none. Allocates nothing,
-    /// and waits for nothing but other decisions about the same shards.
+    /// Decides whether to admit the request, taking a token from every limit or from none. Blocks
+    /// only on shard locks, and allocates only when a table grows.
     pub fn admit(&self, keys: &RequestKeys, now: Instant) -> RequestDecision {
         self.admit_noting(keys, now, &mut ShadowRefusals::default())
     }
 
-    /// As [`RequestLimits::admit`]; notes the limits in shadow mode that would have refused.
+    /// Like [`RequestLimits::admit`], and records the shadow limits that would have rejected the
+    /// request.
     pub fn admit_noting(
         &self,
         keys: &RequestKeys,
@@ -161,12 +161,12 @@ impl RequestLimits {
         self.finish(decision, keys, now)
     }
 
-    /// After [`RequestDecision::Ask`]: has the owners' replies, until there is a decision.
+    /// After [`RequestDecision::Ask`], collects the owners' replies until there is a decision.
     pub fn wait(&self, keys: &RequestKeys, now: Instant) -> AwaitedRequest<'_> {
         AwaitedRequest::new(self, *keys, now)
     }
 
-    /// What the client has left of each limit, those that it is exempt from left out.
+    /// The client's remaining quota for each limit that it is not exempt from.
     pub fn quotas(&self, keys: &RequestKeys, now: Instant) -> impl Iterator<Item = QuotaLeft> {
         let keys = keys.0.into_iter().zip(&self.limits).enumerate();
         keys.filter_map(move |(limit, (key, of))| {
@@ -176,8 +176,8 @@ impl RequestLimits {
         })
     }
 
-    /// Decides by the limits from `at` on, `decision` being what those before say; shadows that would
-    /// refuse are noted. Each holds its lock until all have decided.
+    /// Recursively evaluates the limits from index `at`, given the `decision` of the earlier ones,
+    /// and records shadow rejections. Each limit stays locked until all have decided.
     fn decide(
         &self,
         at: usize,
@@ -248,8 +248,8 @@ impl RequestLimits {
 }
 
 impl RequestDecision {
-    /// This and what `limit` says: a refusal counts for more than a question, and of two refusals
-    /// the longer one.
+    /// Combines this decision with that of `limit`. A rejection takes precedence over an owner
+    /// query, and the longer of two rejections wins.
     fn and(self, limit: usize, own: Decision) -> Self {
         match (self, own) {
             (RequestDecision::Refuse(exceeded), Decision::Refuse { retry_after })
@@ -269,13 +269,13 @@ impl RequestDecision {
 }
 
 impl LimitExceeded {
-    /// `Retry-After`: whole seconds, after which the request would be admitted.
+    /// The `Retry-After` value: whole seconds until the request would be admitted.
     pub fn retry_after_seconds(&self) -> u64 {
         whole_seconds(self.retry_after)
     }
 }
 
-/// Rounded up, so that nobody comes too early.
+/// Rounds up, so that clients do not retry too early.
 fn whole_seconds(span: Duration) -> u64 {
     span.as_secs() + u64::from(span.subsec_nanos() > 0)
 }

@@ -1,5 +1,4 @@
-//! For tests: a plan to begin with, and one client's bucket or window by the textbook, which forgets
-//! nothing.
+//! Test helpers: a default plan, and a reference implementation of one client's bucket or window.
 
 use std::time::Duration;
 
@@ -8,7 +7,7 @@ use super::plan::{
 };
 use crate::base::LimitId;
 
-/// A limit by address, which nodes share without asking its owner.
+/// An optimistic cluster-wide limit, keyed by address.
 pub(super) fn plan(algorithm: Algorithm) -> LimitPlan {
     LimitPlan {
         id: LimitId(1),

@@ -1,32 +1,31 @@
-//! Counts of what a limiter has done, in stripes so that threads do not share a cache line.
+//! A limiter's counters, striped so that threads do not share a cache line.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 const STRIPES: usize = 16;
 
-/// What a limiter has done, but for `keys`, which is now.
+/// A limiter's counters. All are cumulative except `keys`, which is a gauge.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LimitCounts {
-    /// Admitted, exempt clients not counted.
+    /// Admissions, excluding exempt clients.
     pub admitted: u64,
-    /// Refused; in shadow mode, those that would have been.
+    /// Rejections, or would-be rejections in shadow mode.
     pub refused: u64,
-    /// Made to wait in the queue, whatever became of them then.
+    /// Entries into the queue, regardless of the outcome.
     pub delayed: u64,
-    /// Slots of the table in use, never more than its size. A key whose bucket is full again keeps
-    /// its slot until another key needs it.
+    /// Keys in the table, up to `max_keys`. A refilled bucket counts until another key replaces it.
     pub keys: u64,
-    /// Admitted without being tracked, as the table had no room for another key.
+    /// Admissions that were not tracked, because the table had no room for the key.
     pub untracked: u64,
-    /// Tokens by which received levels were below what this node held for them: what peers spent.
+    /// Tokens used by peers, measured by how far received levels were below the local levels.
     pub spent_elsewhere: u64,
-    /// Tokens that were never reported, as their key had to leave the table first.
+    /// Tokens that were never reported, because their key was evicted first.
     pub untold: u64,
     /// Levels received from owners.
     pub told: u64,
-    /// Sum over `told` of how far a received level was from what this node held for it, in tokens.
+    /// Sum of the absolute differences between received and local levels, in tokens.
     pub level_error: u64,
-    /// Sum over `told` of the tokens that were not in the received level yet.
+    /// Sum of the local tokens that each received level did not include yet.
     pub unsynced: u64,
 }
 
@@ -48,12 +47,12 @@ pub(in crate::traffic) struct Stripe {
 }
 
 impl Counts {
-    /// The stripe for what happens at `place` (a set of the table).
+    /// The stripe for `place`, the index of a table shard.
     pub(in crate::traffic) fn at(&self, place: usize) -> &Stripe {
         &self.0[place % STRIPES]
     }
 
-    /// All but `keys`, which the table knows.
+    /// Sums the stripes. `keys` is left at 0, because the table tracks it.
     pub(in crate::traffic) fn sum(&self) -> LimitCounts {
         let sum = |field: fn(&Stripe) -> &AtomicU64| {
             self.0.iter().map(|stripe| field(stripe).load(Ordering::Relaxed)).sum()

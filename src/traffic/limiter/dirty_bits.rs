@@ -1,23 +1,23 @@
-//! Dirty bits, one per set of the table: the sets that the agent has to read. Of fixed size, never
-//! full, and marking a set that is marked already only reads; so it holds up no decision.
+//! Dirty bits that mark the table sets which the gossip agent must read. The bitmap has a fixed
+//! size, and marking an already marked set is only a read, so it never delays a decision.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 #[derive(Debug)]
 pub(in crate::traffic) struct DirtyBits {
     words: Box<[AtomicU64]>,
-    /// Where the next visit begins, so that a visit that is cut short starves no set.
+    /// Where the next scan starts, so that interrupted scans do not starve any set.
     next: AtomicUsize,
 }
 
-/// What becomes of a set's mark when it was visited.
+/// The result of visiting a set, which decides whether it stays marked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::traffic) enum Visit {
-    /// All is done.
+    /// The set is finished, and its mark is cleared.
     Done,
-    /// Something is left for a later visit.
+    /// The set stays marked for a later visit.
     Again,
-    /// As [`Visit::Again`], and no more sets are to be visited now.
+    /// Like [`Visit::Again`], and the scan stops.
     Stop,
 }
 
@@ -27,7 +27,7 @@ impl DirtyBits {
         DirtyBits { words, next: AtomicUsize::new(0) }
     }
 
-    /// Marks a set; called under the set's lock, after the change.
+    /// Marks a set. Call it after the change, while holding the set's lock.
     #[inline]
     pub(in crate::traffic) fn mark(&self, set: usize) {
         let (word, bit) = (&self.words[set / 64], 1 << (set % 64));
@@ -36,8 +36,8 @@ impl DirtyBits {
         }
     }
 
-    /// Visits each marked set once. The mark is taken away before the visit (which takes the set's
-    /// lock), so that a change during it is never overlooked.
+    /// Visits each marked set once. The mark is cleared before the visit takes the set's lock, so a
+    /// concurrent change is never missed.
     pub(in crate::traffic) fn visit(&self, mut visit: impl FnMut(usize) -> Visit) {
         let first = self.next.load(Ordering::Relaxed);
         for step in 0..self.words.len() {

@@ -1,18 +1,19 @@
-//! The arithmetic of a limit. What a key has used is one number, [`BucketState`], in which the
-//! smaller is always the fuller bucket; so a slot is small, refilling writes nothing, and the table
-//! compares two buckets without knowing how they count.
+//! The arithmetic of a limit. A key's usage is a single number, [`BucketState`], where smaller
+//! always means fuller. This keeps slots small, makes refill free of writes, and lets the table
+//! compare buckets without knowing the algorithm.
 //!
-//! Token bucket: the moment at which the bucket is full again (the theoretical arrival time of the
-//! ATM Forum's generic cell rate algorithm). `token` is how long one token takes to come back.
+//! For a token bucket, the number is the time at which the bucket is full again (the theoretical
+//! arrival time in the ATM Forum's generic cell rate algorithm). `token` is the refill time of one
+//! token.
 //!
 //! ```text
 //!      now                         used            now + capacity
 //!       ├─ tokens used × token ─────┤├─ tokens left × token ─┤
 //! ```
 //!
-//! Fixed window: the window's number above, the admissions in it below. An older window is full.
-//! Windows are cut where the wall clock says, so that nodes cut them alike as far as their clocks
-//! agree; where they do not, the key's owner decides, as it does of everything else.
+//! For a fixed window, the high bits hold the window's number and the low bits its admissions. A
+//! state from an older window counts as full. Windows are aligned to the wall clock, so nodes agree
+//! as far as their clocks do. Otherwise, the key's owner decides.
 
 use std::time::Duration;
 
@@ -22,18 +23,18 @@ use crate::traffic::plan::{Algorithm, Quota};
 pub use super::ticks::{Ticks, duration, ticks, ticks_of};
 
 const PER_SECOND: f64 = 1e9 * PER_NANOSECOND as f64;
-/// No bucket takes longer to fill, and none saves more than comes back in this time: keeps sums of
-/// moments far from overflow.
+/// Maximum refill time of a bucket, which also caps its burst. It keeps sums of ticks far from
+/// overflow.
 const LONGEST: f64 = 3.0 * 366.0 * 86_400.0 * PER_SECOND;
-/// Peers may push a bucket below empty by what refills in this time, no further: a node that
-/// learned of a great spending late would otherwise refuse for as long.
+/// A bucket's debt is capped at the tokens that refill in this time. Otherwise, a late report of
+/// heavy usage would cause a long period of rejections.
 const DEBT: Duration = Duration::from_millis(500);
 
-/// What a key has used. Smaller is fuller.
+/// A key's usage. A smaller value is a fuller bucket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BucketState(u64);
 
-/// How one limit counts.
+/// The algorithm and parameters of one limit, applied to bucket states.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Meter(Kind);
 
@@ -48,13 +49,13 @@ struct Bucket {
     burst: f64,
     /// The configured burst. Usage up to this amount is remembered while `burst` is reduced.
     full_burst: f64,
-    /// Until one token has come back, at least 1.
+    /// Refill time of one token, at least 1.
     token: Ticks,
-    /// Until an empty bucket is full, at least `token`.
+    /// Refill time of an empty bucket, at least `token`.
     capacity: Ticks,
-    /// Until a bucket that peers pushed as low as it goes is full.
+    /// Refill time of a bucket at its maximum debt.
     lowest: Ticks,
-    /// No token of a node's own use takes longer to leak.
+    /// Maximum time for one token to leak from a node's own usage.
     leak: Ticks,
 }
 
@@ -62,14 +63,14 @@ struct Bucket {
 struct Window {
     limit: u64,
     length: Ticks,
-    /// How far into a window the clock was when ticks began.
+    /// The position within a window at tick 0.
     offset: Ticks,
-    /// The count's bits in [`BucketState`]; wide enough for the limit.
+    /// The number of bits in [`BucketState`] that hold the count, enough for the limit.
     bits: u32,
 }
 
 impl Meter {
-    /// How `algorithm` counts, by ticks that began when the wall clock was at `unix_ms`.
+    /// Creates the meter for `algorithm`. `unix_ms` is the wall-clock time at tick 0.
     pub fn new(algorithm: Algorithm, unix_ms: u64) -> Self {
         Meter(match algorithm {
             Algorithm::TokenBucket(quota) => Kind::Bucket(Bucket::new(quota)),
@@ -99,7 +100,7 @@ impl Meter {
         }
     }
 
-    /// Tokens that come back per second; a window gives them back all at once.
+    /// The refill rate in tokens per second. It is 0 for a fixed window, which resets instead.
     pub fn rate(&self) -> f64 {
         match &self.0 {
             Kind::Bucket(bucket) => PER_SECOND / bucket.token as f64,
@@ -107,7 +108,7 @@ impl Meter {
         }
     }
 
-    /// Whether tokens come back one by one.
+    /// Whether tokens refill continuously, as in a token bucket.
     pub fn refills(&self) -> bool {
         matches!(self.0, Kind::Bucket(_))
     }
@@ -138,7 +139,7 @@ impl Meter {
         }
     }
 
-    /// A bucket with `level` tokens left, as far as it can have so many or so few.
+    /// A bucket with `level` tokens left, clamped to the possible range.
     pub fn at_level(&self, level: f64, now: Ticks) -> BucketState {
         self.debit(self.full(now), now, self.burst() - level)
     }
@@ -164,7 +165,7 @@ impl Meter {
         }
     }
 
-    /// Takes tokens that are spent already, down to the lowest level.
+    /// Deducts tokens that have already been used, down to the maximum debt.
     pub fn debit(&self, used: BucketState, now: Ticks, tokens: f64) -> BucketState {
         let tokens = tokens.max(0.0);
         match &self.0 {
@@ -190,7 +191,7 @@ impl Meter {
         }
     }
 
-    /// Whole tokens left: so many times [`Meter::take`] succeeds at `now`.
+    /// Whole tokens left, which is how many times [`Meter::take`] would succeed at `now`.
     pub(in crate::traffic) fn tokens_left(&self, used: BucketState, now: Ticks) -> u64 {
         match &self.0 {
             Kind::Bucket(bucket) => {
@@ -200,7 +201,7 @@ impl Meter {
         }
     }
 
-    /// Until an empty bucket is full, or the length of a window.
+    /// The refill time of an empty bucket, or the length of a window.
     pub fn period(&self) -> Ticks {
         match &self.0 {
             Kind::Bucket(bucket) => bucket.capacity,
@@ -208,7 +209,7 @@ impl Meter {
         }
     }
 
-    /// Until the bucket is full again, or the window ends.
+    /// The time until the bucket is full or the window ends.
     pub(in crate::traffic) fn until_full(&self, used: BucketState, now: Ticks) -> Ticks {
         match &self.0 {
             Kind::Bucket(_) => used.0.saturating_sub(now),
@@ -246,9 +247,9 @@ impl Meter {
         }
     }
 
-    /// Converts what the meter `before` has written: the tokens that were used at `at` are used. A
-    /// bucket has no more of them than its burst; a window counts on, for its limit may rise again
-    /// before it ends.
+    /// Converts a state from the meter `before`, preserving the tokens used at `at`. A bucket caps
+    /// them at its burst. A window keeps the full count, because its limit may rise again before it
+    /// ends.
     pub fn rewrite(&self, before: &Meter, used: BucketState, at: Ticks) -> BucketState {
         let tokens = before.burst() - before.level(used, at);
         let most = match &self.0 {
@@ -258,7 +259,7 @@ impl Meter {
         self.debit(self.full(at), at, tokens.min(most))
     }
 
-    /// As [`Meter::rewrite`], of this node's own use.
+    /// Like [`Meter::rewrite`], for this node's own usage.
     pub(in crate::traffic) fn rewrite_own(
         &self,
         before: &Meter,
@@ -278,18 +279,17 @@ impl Meter {
 }
 
 impl Bucket {
-    /// A quota that is out of its bounds is brought into them: a rate from one token in three
-    /// years, a burst of at least one.
+    /// Clamps the quota to a rate of at least one token in three years and a burst of at least 1.
     fn new(quota: Quota) -> Self {
         Bucket::refilled(PER_SECOND / quota.rate.max(0.0), quota.burst)
     }
 
-    /// A token comes back after so many ticks.
+    /// Creates a bucket that refills one token every `token` ticks.
     fn refilled(token: f64, burst: f64) -> Self {
         let token = token.clamp(1.0, LONGEST).round();
         let most = LONGEST / token;
         let burst = if burst.is_finite() { burst.clamp(1.0, most) } else { 1.0 };
-        // Whole tokens in whole ticks: a product of floats might lack the last token's last ticks.
+        // Multiply as integers, because float rounding could make the last token unavailable.
         let whole = (token as Ticks).saturating_mul(burst as u64);
         let capacity = whole + (token * burst.fract()) as Ticks;
         let token = token as Ticks;
@@ -329,8 +329,8 @@ impl Window {
         let into = u128::from(unix_ms) * 1_000_000 % length.as_nanos();
         let offset = ticks_of(Duration::from_nanos(u64::try_from(into).unwrap_or(0)));
         let length = ticks_of(length);
-        // What the numbers of all windows leave: 26 bits with the shortest, so that a limit may be
-        // cut to millions in a millisecond.
+        // The count gets at most the bits that window numbers do not need. That is 26 bits for a 1
+        // ms window, which caps its limit at about 67 million.
         let most = (u64::MAX / length).leading_zeros();
         let bits = (64 - limit.saturating_mul(4).leading_zeros()).min(32).min(most);
         Window { limit: limit.min((1 << bits) - 1), length, offset, bits }
@@ -350,8 +350,8 @@ impl Window {
         BucketState(number << self.bits | count.min((1 << self.bits) - 1))
     }
 
-    /// The window that counts and its admissions. A thread whose `now` is a little old still counts
-    /// into the newest window.
+    /// Returns the effective window number and its admissions. A thread with a slightly stale `now`
+    /// still counts in the newest window.
     fn unpack(&self, used: BucketState, now: Ticks) -> (u64, u64) {
         let (number, current) = (used.0 >> self.bits, self.number(now));
         if number < current { (current, 0) } else { (number, used.0 & ((1 << self.bits) - 1)) }
@@ -375,7 +375,7 @@ mod tests {
         Meter::new(Algorithm::FixedWindow { limit, window: length }, 0)
     }
 
-    /// How many of `offered` within a second, evenly, are admitted over `seconds`.
+    /// Counts the admissions of `offered` evenly spaced requests per second over `seconds`.
     fn admitted(meter: Meter, offered: u64, seconds: u64) -> u64 {
         let mut used = meter.full(0);
         let mut admitted = 0;

@@ -1,25 +1,26 @@
-//! The bound that a limit keeps when each node decides by its own bucket.
+//! Decides whether a limit keeps its accuracy bound when each node uses its local bucket.
 //!
-//! Until the nodes have reports of each other, which takes about 10 ms, each of N may admit a whole
-//! burst B: (N − 1) B too much. Half a second's refill makes that good, as no connection is
-//! admitted before the debt is paid. So the bound, R + B in any second but for a twelfth, holds
-//! whatever comes at once where (N − 1) B ≤ R/2 + (R + B)/12. Of larger bursts it holds because so
-//! many requests do not come within 10 ms, unless the limit is slow: nothing makes good what a
-//! hundred a minute let in too much.
+//! Nodes need about 10 ms to learn of each other's usage. In that time, each of N nodes can admit a
+//! full burst B, an excess of (N − 1)B. Half a second of refill makes up for it, because nothing is
+//! admitted until the debt is repaid. The bound is R + B in any second, plus 1/12, so it holds for
+//! any arrival pattern if (N − 1)B ≤ R/2 + (R + B)/12.
+//!
+//! The bound also holds for bursts that are too large to arrive within 10 ms. Slow limits, such as
+//! 100 per minute, are the exception, because refill does not make up for their excess.
 
 use super::meter::Meter;
 
-/// More connections than this do not reach a cluster before its nodes have reports of each other,
-/// unless it is limited to far more.
+/// The most connections expected before nodes learn of each other's usage, unless the rate is far
+/// higher.
 const AT_ONCE: f64 = 50.0;
-/// Above so many a second, a request for each connection costs more than the limit is worth.
+/// Above this rate per second, querying the owner for each connection costs too much.
 const BUSY: f64 = 100.0;
-/// A bucket that takes so many seconds to fill is slow.
+/// A bucket is slow if it takes at least this many seconds to refill.
 const SLOW: f64 = 10.0;
-/// Of a slow limit that is as large, what comes within 10 ms is a small part.
+/// With a burst this large, 10 ms of traffic is a negligible part of a slow limit.
 const AMPLE: f64 = 5000.0;
 
-/// Whether `nodes` nodes keep the bound of a limit although none waits for another.
+/// Whether `nodes` nodes keep a limit's accuracy bound in optimistic mode.
 pub(in crate::traffic) fn bound_holds(meter: &Meter, nodes: u32) -> bool {
     let (rate, burst, nodes) = (meter.rate(), meter.burst(), f64::from(nodes));
     if rate > BUSY {
@@ -49,7 +50,7 @@ mod tests {
             }
         }
         assert!(holds(10_000.0 / 86_400.0, 10_000.0, 3));
-        // What both nodes let in at once is refilled in half a second.
+        // The excess from simultaneous bursts on both nodes is refilled in half a second.
         assert!(holds(100.0, 20.0, 2) && !holds(20.0, 20.0, 2));
         for (rate, burst) in [(50.0, 50.0), (100.0, 200.0), (1000.0, 10.0), (1000.0, 200.0)] {
             assert!([2, 3, 10].iter().all(|nodes| holds(rate, burst, *nodes)), "{rate} {burst}");

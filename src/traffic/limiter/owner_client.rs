@@ -1,9 +1,8 @@
-//! The requests of a worker to the owner of a key, before it decides: the only place where a
-//! connection waits for gossip, chosen for tiny limits and for caps over the cluster, and bounded
-//! in time. A request is small and is granted or refused.
+//! A worker's request to a key's owner, for exact limits and cluster-wide connection caps. This is
+//! the only place where a connection waits for gossip, and the wait is bounded.
 //!
-//! Narrow on purpose: which node is the owner, which one answers in its place and how long a round
-//! trip takes is the implementer's.
+//! The interface is deliberately narrow: owner selection, failover and timing are left to the
+//! implementation.
 
 use std::future::{Future, ready};
 use std::pin::Pin;
@@ -14,15 +13,15 @@ use crate::traffic::cluster_api::{NoCluster, UsageReport};
 /// A request to the owner of a key.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum OwnerRequest {
-    /// One token of a strict rate limit, with what was admitted of its key so far.
+    /// Requests one token of an exact limit, and reports the key's usage so far.
     Token(UsageReport),
-    /// Permits under a cap on connections, one of them for the connection that waits.
+    /// Requests permits under a connection cap, including one for the waiting connection.
     Permits {
-        /// The cap.
+        /// The cap's ID.
         limit: LimitId,
-        /// The client, or whatever else counts together.
+        /// The client, or whatever else the cap applies to.
         key: KeyHash,
-        /// The cap, as this node has it configured.
+        /// The cap's value in this node's configuration.
         cap: u32,
     },
 }
@@ -30,24 +29,24 @@ pub enum OwnerRequest {
 /// The owner's reply.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum OwnerReply {
-    /// Granted; `level` is what is left, as far as the node that answers knows.
+    /// The request is granted.
     Granted {
-        /// Tokens or permits; negative where more was taken than there was.
+        /// Tokens or permits left according to the responding node. Negative if overdrawn.
         level: f64,
     },
-    /// Refused.
+    /// The request is denied.
     Refused {
-        /// As for a grant.
+        /// Tokens or permits left, as in a grant.
         level: f64,
     },
-    /// No owner could be asked, or none answered in time.
+    /// No owner was reachable, or none responded in time.
     Nobody,
 }
 
-/// A reply under way.
+/// A pending reply.
 pub type OwnerFuture<'a> = Pin<Box<dyn Future<Output = OwnerReply> + Send + 'a>>;
 
-/// The way to the owners of keys.
+/// Sends requests to the owners of keys.
 pub trait OwnerClient: Send + Sync {
     /// Sends a request. The reply normally takes one round trip, and at most a few seconds during
     /// failures. If too many requests are in flight, it is [`OwnerReply::Nobody`] immediately. The

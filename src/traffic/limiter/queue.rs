@@ -1,6 +1,5 @@
-//! The queue of `action: delay`: a connection over the limit may wait for a token, a bounded number
-//! of them at once. Places are held by ownership: one that is dropped without a token counts as a
-//! refusal.
+//! The bounded queue of `action: delay`, where connections over the limit wait for a token. A slot
+//! that is dropped without a token counts as a rejection.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -10,14 +9,14 @@ use super::owner_client::{OwnerReply, OwnerRequest};
 use super::subject::LimitSubject;
 use super::{Decision, Limiter};
 
-/// The places of one limiter.
+/// The occupancy of one limiter's queue.
 #[derive(Debug)]
 pub(in crate::traffic) struct Queue {
     most: u32,
     waiting: AtomicU32,
 }
 
-/// A place in the queue; given back on drop.
+/// A slot in the queue, released on drop.
 #[derive(Debug)]
 pub struct QueuePlace {
     limiter: Arc<Limiter>,
@@ -44,8 +43,8 @@ impl QueuePlace {
         QueuePlace { limiter, admitted: false }
     }
 
-    /// Tries again after the wait that the last refusal named. Another connection may have been
-    /// quicker, so the decision may be a refusal again.
+    /// Retries after the `retry_after` of the last rejection. The result may be another rejection
+    /// if a different connection took the token first.
     pub fn admit<'a>(&mut self, client: impl Into<LimitSubject<'a>>, now: Instant) -> Decision {
         let decision = self.limiter.decide(client.into(), now);
         self.admitted |= decision == Decision::Admit;
@@ -59,8 +58,8 @@ impl QueuePlace {
         decision
     }
 
-    /// Gives the place back without a refusal: the client was admitted otherwise, or waits for
-    /// another limit now.
+    /// Releases the slot without counting a rejection, because the client was admitted another way
+    /// or now waits for another limit.
     pub(crate) fn leave(mut self) {
         self.admitted = true;
     }

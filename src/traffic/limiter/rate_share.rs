@@ -1,5 +1,5 @@
-//! The share of a limit's rate that holds on this node: less than all of it, perhaps, while members
-//! of the cluster are lost.
+//! The share of a limit's rate that applies on this node. It may be reduced while cluster members
+//! are unreachable.
 
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -11,16 +11,16 @@ use super::{ClockOrigin, Limiter};
 use crate::traffic::cluster_api::ClusterSize;
 use crate::traffic::plan::{OnIsolated, OnPartition};
 
-/// The whole rate, as a share of it in 65536ths.
+/// The full rate, in 1/65,536 units.
 pub(super) const FULL_RATE: u32 = 1 << 16;
 
 impl Limiter {
-    /// From now on the table counts as this limiter's plan says.
+    /// Switches the table to this limiter's plan.
     pub(super) fn activate(&self) {
         self.apply_spec(self.spec.since);
     }
 
-    /// Has the table count by the plan and the share of its rate that holds, from `since` on.
+    /// Applies the plan and the current rate share to the table, effective from `since`.
     fn apply_spec(&self, since: Ticks) {
         let spec = TableSpec { meter: self.slowed(self.spec.meter), since, ..self.spec };
         let mut counted = self.state.spec.lock();
@@ -30,12 +30,12 @@ impl Limiter {
         }
     }
 
-    /// How a part of the table counts; `None` when all are refused.
+    /// Returns a shard's meter, or `None` while all requests are rejected.
     pub(super) fn meter(&self, table: &Meter) -> Option<Meter> {
         (self.rate_share.load(Ordering::Relaxed) != 0).then_some(*table)
     }
 
-    /// `whole` at the share that holds now. Where all are refused, the table counts on as before.
+    /// Scales `whole` to the current share. A share of 0 leaves the meter unscaled.
     fn slowed(&self, whole: Meter) -> Meter {
         match self.rate_share.load(Ordering::Relaxed) {
             0 | FULL_RATE => whole,
@@ -43,7 +43,7 @@ impl Limiter {
         }
     }
 
-    /// How it counts now by ticks that began at `start`.
+    /// The current meter, for ticks counted from `start`.
     pub(super) fn meter_since(&self, start: Instant) -> Meter {
         let ClockOrigin { at, unix_ms } = self.state.origin;
         let later = start.saturating_duration_since(at).as_millis() as u64;
@@ -51,18 +51,19 @@ impl Limiter {
         self.slowed(Meter::new(self.plan.algorithm, (unix_ms + later).saturating_sub(earlier)))
     }
 
-    /// Alive nodes that share the limit, this one included.
+    /// The number of live nodes that share the limit, including this one.
     pub(super) fn nodes(&self) -> u32 {
         self.nodes.load(Ordering::Relaxed)
     }
 
-    /// How many nodes share the limit from `now` on.
+    /// Sets the cluster size, and applies the resulting rate share from `now`.
     pub(super) fn set_cluster_size(&self, now: Instant, size: ClusterSize) {
         self.store_cluster_size(size);
         self.apply_spec(self.ticks(now));
     }
 
-    /// How many nodes will share the limit when it is [activated](Limiter::activate).
+    /// Stores the cluster size. The table is updated when the limiter is
+    /// [activated](Limiter::activate).
     pub(super) fn store_cluster_size(&self, size: ClusterSize) {
         let nodes = u32::try_from(size.alive).unwrap_or(u32::MAX).max(1);
         self.nodes.store(nodes, Ordering::Relaxed);

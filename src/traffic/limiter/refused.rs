@@ -1,4 +1,4 @@
-//! The names of clients that a limiter refuses, see [`refusals`](crate::traffic::refusals).
+//! Records the names of rejected clients. See [`refusals`](crate::traffic::refusals).
 
 use std::time::Instant;
 
@@ -10,14 +10,14 @@ use crate::traffic::plan::LimitKey;
 use crate::traffic::refusals::{ClientName, Refused, RefusedClients};
 
 impl Limiter {
-    /// Records that `client` was refused, for [`Limiter::refused_clients`]. Of a limit with
-    /// [`Action::Delay`](crate::traffic::Action::Delay) only the caller knows whether it was, in the
-    /// end; so this is for the caller to call, and for shadows alone it is done already.
+    /// Records a rejection of `client` for [`Limiter::refused_clients`]. The caller must do this,
+    /// because with [`Action::Delay`](crate::traffic::Action::Delay) only the caller knows whether
+    /// a rejection is final. Shadow rejections are recorded automatically.
     pub fn record_refusal(&self, client: LimitSubject<'_>, now: Instant) {
         let prefix = self.plan.ipv6_prefix;
         let address = client_key(client.address, prefix);
         if self.plan.key == LimitKey::Rule {
-            // All count together, and people ask who they are.
+            // All clients share one bucket, but operators still need to see who was rejected.
             let key = client_hash(address, self.salt).0;
             let name = || ClientName::address(address, prefix);
             return self.add_refusal(key, &name, &|| None, now);
@@ -30,8 +30,8 @@ impl Limiter {
         self.add_refusal(key.0, &name, &|| self.admitted(key.0), now);
     }
 
-    /// As [`Limiter::record_refusal`], of a request that counts by the `value` of the header `name`;
-    /// `None`: only the value's hash is known.
+    /// Like [`Limiter::record_refusal`], for a request keyed by the `value` of the header `name`.
+    /// `value` is `None` if only its hash is known.
     pub(in crate::traffic) fn record_refused_value(
         &self,
         key: TableKey,
@@ -52,14 +52,14 @@ impl Limiter {
         self.state.refusals.add(&Refused { key, name, admitted }, now);
     }
 
-    /// The clients that were refused most within the last five minutes, by predecessors as well. In
-    /// shadow mode, those that would have been.
+    /// The most frequently rejected clients of the last five minutes, across reloads. In shadow
+    /// mode, these are the clients that would have been rejected.
     pub fn refused_clients(&self, now: Instant) -> RefusedClients {
         let shared = self.plan.key == LimitKey::Rule;
         self.state.refusals.clients(now, |key| if shared { None } else { self.admitted(key) })
     }
 
-    /// What this node has admitted of a key so far; `None`: it is not tracked.
+    /// This node's admissions for a key, or `None` if the key is not tracked.
     fn admitted(&self, key: u64) -> Option<u64> {
         let key = TableKey::new(key);
         let at = self.state.table.spot(key);

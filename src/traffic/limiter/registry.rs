@@ -1,4 +1,4 @@
-//! The registry of a node's cluster-scoped limiters: all that the cluster sees of them.
+//! The registry of a node's limiters, and the cluster's only interface to them.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -19,7 +19,7 @@ use crate::traffic::cluster_api::{
 use crate::traffic::plan::LimitScope;
 use crate::traffic::wakeup::CoalescedWakeup;
 
-/// What a limiter that is being replaced may still admit before the last worker has its successor.
+/// Allowance for admissions by a replaced limiter until every worker has switched to its successor.
 const MARGIN: u64 = 1 << 20;
 
 /// The limiters that a node shares with its peers, by id.
@@ -43,10 +43,10 @@ impl fmt::Debug for LimiterRegistry {
     }
 }
 
-/// What a limiter that comes in begins with.
+/// The state that newly registered limiters start with.
 #[derive(Debug)]
 struct InitialState {
-    /// Above every total that was reported by a limiter which has left.
+    /// Higher than every total that a removed limiter has reported.
     floor: u64,
     cluster_size: ClusterSize,
     /// Buckets that were restored before the limits were loaded.
@@ -60,7 +60,7 @@ impl Default for LimiterRegistry {
 }
 
 impl LimiterRegistry {
-    /// No limiters yet, a single node.
+    /// Creates an empty registry for a single node.
     pub fn new() -> Self {
         let (shared, _) = publish_and_view(HashMap::new());
         LimiterRegistry {
@@ -79,11 +79,12 @@ impl LimiterRegistry {
         }
     }
 
-    /// Takes over `limiters` (all of the node's; those of node scope are not shared). One that was
-    /// here before keeps its state, being the same `Arc`, and so does one that
-    /// [succeeds](Limiter::succeed) it; one that leaves is no longer drained. Call it *before* the
-    /// workers get to see the new limiters: what begins anew begins its totals above those of the
-    /// limiters that leave, as the peers remember what this process reported of a limit's keys.
+    /// Replaces the node's limiters with `limiters`. Those with node scope are not shared with
+    /// peers. A limiter keeps its state if it is the same `Arc` as before or
+    /// [succeeds](Limiter::succeed) an earlier one. Removed limiters are no longer drained.
+    ///
+    /// Call this *before* workers see the new limiters. Peers remember the totals that this process
+    /// has reported, so new totals must start above those of the removed limiters.
     pub fn replace(&self, limiters: Vec<Arc<Limiter>>) {
         let mut initial = self.initial.lock();
         let before = self.shared.current();
@@ -121,12 +122,12 @@ impl LimiterRegistry {
         self.exact.wakeup.notify();
     }
 
-    /// Sets the way to the owners for strict limits; to be called before there are any.
+    /// Sets the client that exact limits use to query owners. Call it before registering limiters.
     pub fn set_owner_client(&self, owner_client: Arc<dyn OwnerClient>) {
         let _ = self.owner_client.set(owner_client);
     }
 
-    /// The shared limiters now.
+    /// The current limiters with cluster scope.
     pub fn limiters(&self) -> Vec<Arc<Limiter>> {
         self.shared.current().values().cloned().collect()
     }
@@ -141,8 +142,8 @@ impl UsageSource for LimiterRegistry {
         self.wakeup.rearm();
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
         let begin = out.len();
-        // First an even share for each, so that one limit's flood does not hold back the others;
-        // then all that have more, in turn.
+        // The first pass gives each limiter an equal share, so that a flood on one cannot starve
+        // the others. The second pass fills the remaining space.
         for share in [(most / shared.len()).max(1), most] {
             for limiter in shared.values().cycle().skip(turn % shared.len()).take(shared.len()) {
                 let end = (out.len() + share).min(begin + most);

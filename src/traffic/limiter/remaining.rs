@@ -1,4 +1,4 @@
-//! What a key has left of a limit: computed when an answer is to tell it, never for a decision.
+//! A key's remaining quota, computed only for response headers and never for a decision.
 
 use std::time::{Duration, Instant};
 
@@ -11,11 +11,11 @@ use super::ticks::duration;
 pub(in crate::traffic) struct Remaining {
     /// Tokens of a full bucket, or of a window.
     pub(in crate::traffic) quota: u64,
-    /// Until an empty bucket is full, or the length of a window.
+    /// The refill time of an empty bucket, or the length of a window.
     pub(in crate::traffic) window: Duration,
     /// Tokens left.
     pub(in crate::traffic) tokens: u64,
-    /// Until the bucket is full, or the window ends.
+    /// The time until the bucket is full or the window ends.
     pub(in crate::traffic) reset: Duration,
 }
 

@@ -1,5 +1,5 @@
-//! Limits that take days to refill, beside one central bucket that forgets nothing: over rests of
-//! any length, reloads and a crowd of other clients.
+//! Tests limits that take days to refill against an ideal central bucket, across idle periods,
+//! reloads and crowds of other clients.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -23,7 +23,7 @@ fn plan(algorithm: Algorithm) -> LimitPlan {
     LimitPlan { scope, sharing, max_keys: 65_536, ..textbook::plan(algorithm) }
 }
 
-/// So many a window, as the configuration has it.
+/// A token bucket of `limit` requests per `window`, as the configuration builds it.
 fn each(window: Duration, limit: u32) -> Algorithm {
     let rate = f64::from(limit) / window.as_secs_f64();
     Algorithm::TokenBucket(Quota { rate, burst: f64::from(limit) })
@@ -41,7 +41,7 @@ fn admitted(limiter: &Limiter, client: IpAddr, attempts: u32, now: Instant) -> u
     (0..attempts).map(|_| u32::from(limiter.admit(client, now) == Decision::Admit)).sum()
 }
 
-/// From milliseconds to weeks, all lengths alike.
+/// Idle periods from a millisecond to weeks, distributed log-uniformly.
 fn rest() -> impl Strategy<Value = Duration> {
     (0.0..21.0f64).prop_map(|length| Duration::from_secs_f64(0.001 * length.exp()))
 }
@@ -67,13 +67,13 @@ proptest! {
         for (n, (which, attempts, rest, reload)) in steps.into_iter().enumerate() {
             now += rest;
             if reload == 0 {
-                // Something else of the limit has changed.
+                // A reload changes an unrelated setting of the limit.
                 let max_keys = 60_000 + n as u32;
                 let next = LimitPlan { max_keys, ..limiter.plan().clone() };
                 limiter = Arc::new(limiter.succeed(next, start + now));
                 limits.replace(vec![Arc::clone(&limiter)]);
             }
-            // Others who come once.
+            // Add one-time clients.
             for other in 0..20 {
                 limiter.admit(client(1000 + 20 * n as u32 + other), start + now);
             }
@@ -81,7 +81,7 @@ proptest! {
                 let admits = limiter.admit(client(which), start + now) == Decision::Admit;
                 let central = &mut central[which as usize];
                 let left = central.left(algorithm, now);
-                // A token that comes at this very moment may be a rounding away.
+                // Rounding can go either way for a token that refills at exactly this time.
                 if left == 1.0 || (left - 1.0).abs() > 1e-6 {
                     prop_assert_eq!(admits, left >= 1.0, "client {} at {:?}: {}", which, now, left);
                 }
@@ -92,7 +92,7 @@ proptest! {
 }
 
 proptest! {
-    /// Of three clients, whose levels are kept by an owner that receives everything once.
+    /// Uses three clients, and a simulated owner that receives every report exactly once.
     #[test]
     fn two_nodes_report_every_token_once_whatever_the_rests(
         algorithm in algorithm(),
@@ -181,11 +181,11 @@ fn what_was_used_is_used_under_another_limit_as_well() {
         assert_eq!(admitted(&old, client(1), 6, start), 6);
         let soon = start + Duration::from_secs(1);
         let new = Arc::new(old.succeed(plan(after), soon));
-        // A reload that is refused in the end has changed nothing.
+        // A reload that is ultimately rejected changes nothing.
         drop(old.succeed(plan(each(DAY, 1)), soon));
         limits.replace(vec![Arc::clone(&new)]);
         assert_eq!(admitted(&new, client(1), 30, soon), left, "{before:?}, {after:?}");
-        // A client that still goes through the old one has the same bucket.
+        // The old limiter shares the same bucket.
         assert_eq!(admitted(&old, client(1), 30, soon), 0, "{before:?}, {after:?}");
         assert_eq!(new.counts().admitted, u64::from(6 + left));
     }
@@ -215,18 +215,18 @@ fn a_rest_of_days_is_no_reason_to_forget_what_the_others_took() {
     let limiter = Limiter::new(shared, 1, 2, start);
     limiter.set_cluster_size(start, ClusterSize { alive: 2, known: 2 });
     let key = limiter.key(client(1)).unwrap();
-    // This node has never served it.
+    // This node has never seen the client.
     limiter.apply_low_level(start, key, 3.0);
     assert_eq!(admitted(&limiter, client(1), 1, start), 1);
     limiter.apply_level(start, key, LevelUpdate { level: 2.0, acked: 1, remote: 0.0 });
     let later = start + 5 * DAY + Duration::from_secs(3600);
     assert_eq!(admitted(&limiter, client(1), 30, later), 7);
     let report = limiter.report(later, key).unwrap();
-    // The first has come back since, at this node's share of one in two days.
+    // The first token has leaked by now, at this node's share of one token per two days.
     assert_eq!((report.total, report.tenure, report.recent), (8, 8, 7));
 }
 
-/// Some nodes are lost for a while, and the others have less of the rate.
+/// While some nodes are unreachable, the others have a reduced rate.
 #[test]
 fn a_lower_share_for_a_while_changes_nothing_about_what_was_used() {
     let start = time::now();

@@ -2,17 +2,17 @@
 
 use std::net::IpAddr;
 
-/// A client as a limit may know it.
+/// The attributes by which a limit can identify a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LimitSubject<'a> {
-    /// Its address.
+    /// The client's IP address.
     pub address: IpAddr,
-    /// The name that its certificate has shown; `None`: it has shown none.
+    /// The name in the client's certificate, or `None` if it presented none.
     pub identity: Option<&'a str>,
 }
 
 impl From<IpAddr> for LimitSubject<'_> {
-    /// Nothing but the address is known.
+    /// Creates a subject without an identity.
     fn from(address: IpAddr) -> Self {
         LimitSubject { address, identity: None }
     }

@@ -1,14 +1,12 @@
-//! The table of a limit's keys. It takes memory as keys come that have to be remembered, and never
-//! more than its bound.
+//! The local table of a limit's keys. It grows on demand, up to a bound.
 //!
 //! ```text
 //!   key ─ spread by the node's secret ─▶ shard, under one small lock ─▶ one of its sets ─▶ slot
 //! ```
 //!
-//! A shard begins without a set. A newcomer whose set is full gets the slot of a bucket that has
-//! refilled: a full bucket holds nothing that a new one would not. Where all are still needed, the
-//! shard doubles its sets, by itself: that copies a hundred kilobytes or two, and delays no
-//! decision for long.
+//! A shard starts with no sets. If a new key's set is full, the key reuses the slot of a refilled
+//! bucket, which holds no information. If there is none, that shard alone doubles its sets. This
+//! copies 100 to 200 kB, so decisions are only briefly delayed.
 //!
 //! A shard at its full size keeps the keys that do not fit in their set in an overflow map, so no key
 //! is evicted until the table holds `max_keys` keys.
@@ -17,9 +15,9 @@
 //! than its own. A flood of one-time keys therefore displaces only itself, and a key that is close to
 //! its limit stays tracked. If all buckets in the set are emptier, the new key is not tracked.
 //!
-//! Totals only grow, over evictions as well. A shard remembers the largest total that left it
-//! (`base`), and a newcomer begins there. So a key that comes back, which is always to the same
-//! shard, begins at or above everything reported of it before.
+//! Totals never decrease, even across evictions. A shard remembers the highest evicted total
+//! (`base`), and new keys start from it. A returning key always maps to the same shard, so it
+//! starts at or above any total that was reported for it.
 
 mod overflow;
 mod set;
@@ -37,13 +35,13 @@ use super::meter::{BucketState, Meter};
 use super::ticks::Ticks;
 use crate::base::id::stable_hash;
 
-/// Shards that keep workers out of each other's way. They stay as many when a reload allows more
-/// keys.
+/// Default number of shards, which reduces lock contention between workers. A table's shard count
+/// does not change when a reload allows more keys.
 const SHARDS: usize = 64;
-/// Sets of a shard in the largest tables: more would take long to copy, fewer make shards so many
-/// that a decision does not find its own in the processor's cache.
+/// Sets per shard in the largest tables. Larger shards would take too long to copy, and smaller
+/// ones would be too numerous to stay in the CPU cache.
 const MOST_SETS: usize = 1024;
-/// Marks of a shard, whatever its size.
+/// Dirty bits per shard, regardless of its size.
 const MARKS: usize = 256;
 /// Neighboring sets that a full table searches for a refilled bucket before it evicts a key.
 const NEARBY_SETS: usize = 4;
@@ -62,8 +60,7 @@ impl TableKey {
     }
 }
 
-/// Prefetches a range of addresses while its caller goes on. Advice: a table answers alike whether
-/// it is followed or not.
+/// Prefetches a range of memory addresses. It is only a hint, and does not affect any result.
 pub type Fetch = fn(Range<usize>);
 
 #[derive(Debug)]
@@ -71,7 +68,7 @@ pub(in crate::traffic) struct Table {
     shards: Box<[Aligned]>,
     spread: Spread,
     fetch: Fetch,
-    /// No newcomer's total begins below it.
+    /// The minimum initial total of a new key.
     floor: AtomicU64,
     /// Keys in all shards.
     held: AtomicUsize,
@@ -80,18 +77,18 @@ pub(in crate::traffic) struct Table {
     max_sets: AtomicUsize,
 }
 
-/// How a table counts, and how large it may be.
+/// A table's meter and maximum size.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(in crate::traffic) struct TableSpec {
-    /// The meter that its numbers are written by.
+    /// The meter that encodes the bucket states.
     pub(in crate::traffic) meter: Meter,
-    /// When it began to count so.
+    /// When the meter took effect.
     pub(in crate::traffic) since: Ticks,
-    /// Keys that it may hold.
+    /// Maximum number of keys.
     pub(in crate::traffic) keys: usize,
 }
 
-/// The place of a key in the table: no other node can predict it.
+/// A key's position in the table, which other nodes cannot predict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::traffic) struct Spot {
     pub(in crate::traffic) shard: usize,
@@ -100,22 +97,22 @@ pub(in crate::traffic) struct Spot {
 }
 
 impl Spot {
-    /// The number of its set among so many.
+    /// The index of the key's set in a shard of `sets` sets.
     fn of(self, sets: usize) -> usize {
         ((u128::from(self.within) * sets as u128) >> 64) as usize
     }
 
-    /// The number of its mark, whatever the shard's size.
+    /// The index of the key's dirty bit, which is independent of the shard's size.
     pub(in crate::traffic) fn mark(self) -> usize {
         self.shard * MARKS + self.of(MARKS)
     }
 }
 
-/// Spreads keys over the sets: strongly universal multiply-shift (M. Dietzfelbinger, *Universal
-/// hashing and k-wise independent random variables via integer arithmetic without primes*, 1996).
-/// Without the factors, two keys that share a set cannot be named more often than by chance. Keys
-/// are SipHashes already, so clients cannot choose them anyway; only a client that knows the
-/// cluster's salt could.
+/// Spreads keys over the sets by strongly universal multiply-shift hashing (M. Dietzfelbinger,
+/// *Universal hashing and k-wise independent random variables via integer arithmetic without
+/// primes*, 1996). Without the secret factors, nobody can find keys that share a set more often
+/// than by chance. Keys are already SipHashes, so this matters only if a client knows the cluster's
+/// salt.
 #[derive(Debug)]
 struct Spread {
     factor: u128,
@@ -134,13 +131,12 @@ impl Spread {
     }
 }
 
-/// No two shards share a cache line.
+/// A shard aligned to its own cache line.
 #[derive(Debug)]
 #[repr(align(64))]
 struct Aligned {
     shard: Mutex<Shard>,
-    /// Where its sets begin in memory and how many there are, to fetch one before the lock is
-    /// taken.
+    /// The address and number of the shard's sets, for prefetching before the lock is taken.
     start: AtomicUsize,
     sets: AtomicUsize,
 }
@@ -151,23 +147,23 @@ const _: () = assert!(size_of::<Aligned>() == 64);
 pub(in crate::traffic) struct Shard {
     sets: Box<[Set]>,
     overflow: Option<Box<Overflow>>,
-    /// At least every total of a key that has left.
+    /// An upper bound on the totals of all evicted and untracked keys.
     base: u64,
     meter: Arc<Meter>,
 }
 
 /// The result of looking up a key, or making room for it.
 pub(in crate::traffic) enum Insertion<'a> {
-    /// It is in this slot already.
+    /// The key is already in the table.
     Found(Entry<'a>),
-    /// It got a new slot, and perhaps evicted another key.
+    /// The key was inserted, possibly evicting another key.
     New(Entry<'a>, Option<KeyState>),
-    /// All the others are emptier.
+    /// The table is full, and every candidate for eviction is emptier.
     NoRoom,
 }
 
 impl Table {
-    /// An empty one; `secret` is this node's alone.
+    /// Creates an empty table. `secret` is a hash seed private to this node.
     pub(in crate::traffic) fn new(spec: &TableSpec, secret: u64) -> Self {
         let sets = spec.keys.div_ceil(WAYS).max(1);
         let shards = sets.min(SHARDS).max(sets.div_ceil(MOST_SETS));
@@ -188,7 +184,7 @@ impl Table {
         }
     }
 
-    /// Has sets prefetched by `fetch`, before they are read.
+    /// Sets the function that prefetches sets.
     pub(in crate::traffic) fn fetch_by(&mut self, fetch: Fetch) {
         self.fetch = fetch;
     }
@@ -197,7 +193,7 @@ impl Table {
         self.fetch
     }
 
-    /// How many marks there are.
+    /// The number of dirty bits that the table needs.
     pub(in crate::traffic) fn marks(&self) -> usize {
         self.shards.len() * MARKS
     }
@@ -207,7 +203,7 @@ impl Table {
         Spot { shard: (product >> 64) as usize, within: product as u64 }
     }
 
-    /// A decision will read this set in a moment.
+    /// Prefetches the set that a decision is about to read.
     pub(in crate::traffic) fn prefetch(&self, at: Spot) {
         let Aligned { start, sets, .. } = &self.shards[at.shard];
         let number = at.of(sets.load(Ordering::Relaxed));
@@ -215,13 +211,12 @@ impl Table {
         (self.fetch)(start..start + DECISION);
     }
 
-    /// The shard of a key.
+    /// Locks the shard of a key.
     pub(in crate::traffic) fn lock(&self, at: Spot) -> MutexGuard<'_, Shard> {
         self.shards[at.shard].shard.lock()
     }
 
-    /// Finds `key`, or makes room for it; `used` is what a newcomer will have used, `full` a full
-    /// bucket.
+    /// Finds or inserts `key`. `used` is the state for a new key, and `full` that of a full bucket.
     pub(in crate::traffic) fn find_or_insert<'a>(
         &self,
         shard: &'a mut Shard,
@@ -311,7 +306,7 @@ impl Table {
         shard.base
     }
 
-    /// Where the total of a newcomer begins.
+    /// The initial total of a new key.
     pub(in crate::traffic) fn first_total(&self, shard: &Shard) -> u64 {
         shard.base.max(self.floor.load(Ordering::Relaxed))
     }
@@ -385,12 +380,12 @@ impl Table {
         }
     }
 
-    /// Totals of keys that come in from now on begin at `floor` or above.
+    /// Makes the totals of new keys start at `floor` or above.
     pub(in crate::traffic) fn raise_floor(&self, floor: u64) {
         self.floor.fetch_max(floor, Ordering::Relaxed);
     }
 
-    /// At least every total that any key has had.
+    /// An upper bound on every total that any key has had.
     pub(in crate::traffic) fn highest_total(&self) -> u64 {
         let highest = self.shards().map(|mut shard| {
             let base = shard.base;
@@ -399,12 +394,12 @@ impl Table {
         highest.fold(self.floor.load(Ordering::Relaxed), u64::max)
     }
 
-    /// Keys in it.
+    /// The number of keys.
     pub(in crate::traffic) fn held(&self) -> u64 {
         self.held.load(Ordering::Relaxed) as u64
     }
 
-    /// Bytes that it has taken.
+    /// Memory usage in bytes.
     pub(in crate::traffic) fn bytes(&self) -> usize {
         let bytes = |shard: MutexGuard<'_, Shard>| {
             let overflow = shard.overflow.as_ref().map_or(0, |keys| keys.bytes());
@@ -420,7 +415,7 @@ fn max_sets(keys: usize, shards: usize) -> usize {
 }
 
 impl Shard {
-    /// The meter that the numbers in it are written by.
+    /// The meter that encodes this shard's bucket states.
     pub(in crate::traffic) fn meter(&self) -> &Meter {
         &self.meter
     }

@@ -11,7 +11,7 @@ fn plan(rate: f64, burst: f64) -> LimitPlan {
     textbook::plan(Algorithm::TokenBucket(Quota { rate, burst }))
 }
 
-/// As [`plan`], strict when it is tiny.
+/// Like [`plan`], but with `consistency: auto`, so tiny limits are exact.
 fn tiny(rate: f64, burst: f64) -> LimitPlan {
     LimitPlan { sharing: Sharing::default(), ..plan(rate, burst) }
 }
@@ -20,7 +20,7 @@ fn shared(nodes: usize) -> ClusterSize {
     ClusterSize { alive: nodes, known: nodes }
 }
 
-/// A limiter among `nodes`.
+/// A limiter in a cluster of `nodes` nodes.
 fn among(nodes: usize, plan: LimitPlan, start: Instant) -> Arc<Limiter> {
     let limiter = limiter(plan, start);
     limiter.set_cluster_size(start, shared(nodes));
@@ -177,7 +177,7 @@ fn quiet_keys_cost_no_report_until_their_bucket_runs_low() {
     let limiter = among(3, plan(1.0, 100.0), start);
     admitted(&limiter, client(1), 3, start);
     assert_eq!(drained(&limiter, start, true), []);
-    // The owner says that it runs low elsewhere: by its reply to a report, or unasked to others.
+    // The owner reports that the key runs low, either in a response or unsolicited.
     limiter.apply_low_level(start, limiter.key(client(1)).unwrap(), 60.0);
     let reports = drained(&limiter, start, true);
     assert_eq!((reports.len(), reports[0].total), (1, 3));
@@ -213,7 +213,7 @@ fn a_received_level_replaces_the_own_one_less_what_the_owner_does_not_know_of() 
     let limiter = among(2, plan(1.0, 10.0), start);
     admitted(&limiter, client(1), 3, start);
     apply_level(&limiter, start, client(1), 4.0, 2);
-    // One of three is not in the four that are left.
+    // The level of four does not include one of the three admitted tokens.
     assert_eq!(admitted(&limiter, client(1), 10, start), 3);
     let report = drained(&limiter, start, true)[0];
     assert_eq!((report.total, report.level), (6, Some(0.0)));
@@ -287,7 +287,7 @@ fn while_the_owner_is_silent_the_others_are_assumed_to_go_on() {
     limiter.apply_level(start, key, LevelUpdate { level: 10.0, acked: 20, remote: 40.0 });
     limiter.apply_owner_silence(start, key, 100 * MS);
     assert_eq!(admitted(&limiter, client(1), 20, start), 6);
-    // Never by more than comes back: this node's share of the rate is not below zero.
+    // The estimated usage of other nodes is capped at the refill rate.
     limiter.apply_level(start, key, LevelUpdate { level: 10.0, acked: 26, remote: 1e9 });
     limiter.apply_owner_silence(start + 50 * MS, key, 50 * MS);
     assert_eq!(admitted(&limiter, client(1), 20, start + 50 * MS), 10);
@@ -465,7 +465,7 @@ fn limits_that_are_tiny_for_their_cluster_ask_by_themselves() {
         let limiter = among(nodes, LimitPlan { sharing, ..plan(rate, burst) }, start);
         let asked = matches!(limiter.admit(client(1), start), Decision::Ask(_));
         assert_eq!(asked, asks, "{consistency:?} {nodes} {rate} {burst}");
-        // A shadow never waits.
+        // A shadow limit never waits.
         let shadow = among(nodes, LimitPlan { sharing, shadow: true, ..plan(rate, burst) }, start);
         assert_eq!(shadow.admit(client(1), start), Decision::Admit);
     }
@@ -480,7 +480,7 @@ fn a_strict_limit_admits_what_is_granted_and_remembers_what_is_empty() {
     assert_eq!(limiter.answered(one, OwnerReply::Granted { level: 0.5 }, start), Decision::Admit);
     let refused = limiter.answered(other, OwnerReply::Refused { level: 0.5 }, start);
     assert_eq!(refused, Decision::Refuse { retry_after: 100 * MS });
-    // The owner is not asked while the bucket is known to be empty.
+    // The owner is not queried while the bucket is known to be empty.
     assert!(matches!(limiter.admit(client(1), start + 99 * MS), Decision::Refuse { .. }));
     let again = owner_request(&limiter, client(1), start + 100 * MS);
     let OwnerRequest::Token(report) = again else { panic!("{again:?}") };
@@ -574,7 +574,7 @@ fn a_client_without_an_identity_counts_by_address() {
     let start = time::now();
     let limiter = limiter(by_identity(), start);
     assert_eq!(limiter.admit(named("192.0.2.1", "a"), start), Decision::Admit);
-    // The name took nothing from the address, and one address nothing from the other.
+    // The identity and the two addresses all have separate buckets.
     assert_eq!(admitted(&limiter, ip("192.0.2.1"), 5, start), 2);
     assert_eq!(admitted(&limiter, ip("192.0.2.2"), 5, start), 2);
     assert_eq!(admitted(&limiter, ip("::ffff:192.0.2.2"), 5, start), 0);
@@ -613,7 +613,7 @@ fn a_client_waits_for_a_token_by_name() {
     let limiter = limiter(LimitPlan { action, ..by_identity() }, start);
     (0..2).for_each(|_| assert_eq!(limiter.admit(named("192.0.2.1", "a"), start), Decision::Admit));
     let mut place = limiter.enter_queue().unwrap();
-    // Another address of the same name has to wait as long, and then takes the name's token.
+    // Another address with the same identity waits just as long, and takes that identity's token.
     assert_ne!(place.admit(named("192.0.2.2", "a"), start), Decision::Admit);
     let later = start + Duration::from_secs(11);
     assert_eq!(place.admit(named("192.0.2.2", "a"), later), Decision::Admit);

@@ -1,9 +1,9 @@
-//! Time as limits count it: small, and fine enough for the fastest rates.
+//! A compact time unit for limits, precise enough for the fastest rates.
 
 use std::time::{Duration, Instant};
 
-/// Moments and spans as 1/64 ns, so that fast rates do not suffer from rounding; 64 bits last for
-/// nine years.
+/// A time or duration in units of 1/64 ns, so that fast rates do not suffer from rounding. 64 bits
+/// last for nine years.
 pub type Ticks = u64;
 
 pub(super) const PER_NANOSECOND: u64 = 64;
@@ -18,12 +18,12 @@ pub fn ticks(start: Instant, now: Instant) -> Ticks {
         .saturating_mul(PER_NANOSECOND)
 }
 
-/// The span of `ticks`, rounded up so that a wait of that length is never too short.
+/// Converts `ticks` to a duration, rounded up so that a wait is never too short.
 pub fn duration(ticks: Ticks) -> Duration {
     Duration::from_nanos(ticks.div_ceil(PER_NANOSECOND))
 }
 
-/// The ticks of `span`, as far as they can be counted.
+/// Converts `span` to ticks, saturating for very long durations.
 pub fn ticks_of(span: Duration) -> Ticks {
     u64::try_from(span.as_nanos()).unwrap_or(u64::MAX / 128).min(u64::MAX / 128) * PER_NANOSECOND
 }

@@ -1,4 +1,4 @@
-//! The exchange of a limiter with the owners of its keys: reports out, levels in.
+//! A limiter's exchange with the owners of its keys: it sends reports and applies levels.
 //!
 //! ```text
 //!   admit ───────▶ the key's slot: take a token, total += 1, unreported += 1
@@ -7,17 +7,17 @@
 //!   apply_level ─▶ the owner's level, less what it does not include yet, is the bucket from now on
 //! ```
 //!
-//! Quiet keys are not reported: while no owner says that the key runs low, the bucket is at least
-//! half full *and* this node's own recent use is below a quarter of its share of the burst, the
-//! others can do nothing with it. A key that runs low is reported with the total that it has then.
+//! Quiet keys are not reported, because their usage does not affect other nodes. A key is quiet if
+//! no owner says that it runs low, its bucket is at least half full and refills within 10 s, and
+//! this node's recent usage is below a quarter of its share of the burst. Once the key stops being
+//! quiet, its cumulative total is reported.
 //!
-//! A level does not include what was admitted since the total that it acknowledges. That is taken
-//! off, but no more than this node's recent use: the rest has long been refilled.
+//! A level excludes admissions after the total that it acknowledges. Those are subtracted, but only
+//! up to this node's recent usage, because the rest has already refilled.
 //!
-//! A report whose key is evicted: its bucket was at least as full as that of a key that came in
-//! just now, so as a rule nothing is left that an owner would have to know. Where something is (a
-//! received level made the newcomer emptier), the report goes to a small list that the next drain
-//! takes first. A full list counts what was lost (`untold`) and blocks no decision.
+//! An evicted key's bucket is at least as full as that of the new key, so it rarely has usage worth
+//! reporting. If it does, its report goes to a small list that the next drain takes first. When
+//! that list is full, the lost tokens are counted in `untold`, and no decision is blocked.
 
 use std::time::{Duration, Instant};
 
@@ -30,13 +30,14 @@ use super::table::{Entry, Insertion, KeyState, ReportState, Slot, Spot, TableKey
 use super::ticks::{Ticks, duration, ticks_of};
 use crate::base::KeyHash;
 
-/// Between two reports of one key, in milliseconds.
+/// Minimum interval between urgent reports of one key, in milliseconds.
 const PAUSE: u16 = 5;
-/// The most reports of evicted keys that wait for the next drain.
+/// Maximum number of evicted keys' reports that wait for the next drain.
 const MAX_EVICTED: usize = 256;
 /// How long a key counts as low after its owner has reported so, in tenths of a second.
 const LOW_FOR: u16 = 20;
-/// Use that takes longer to refill is reported however little it is: this node may be gone by then.
+/// Usage that takes longer than this to refill is always reported, however small, because this node
+/// may be gone by then.
 const SLOW_REFILL: Duration = Duration::from_secs(10);
 
 impl Limiter {
@@ -59,13 +60,13 @@ impl Limiter {
         }
     }
 
-    /// The owner of `key` has sent its level.
+    /// Applies a level from the owner of `key`.
     pub(in crate::traffic) fn apply_level(&self, now: Instant, key: KeyHash, update: LevelUpdate) {
         let (now, key) = (self.ticks(now), TableKey::new(key.0));
         let at = self.state.table.spot(key);
         let mut shard = self.state.table.lock(at);
         let Some(meter) = self.meter(shard.meter()) else { return };
-        // A key that has left the table meanwhile had hardly been used.
+        // A key that has been evicted meanwhile had little usage.
         let Some(Entry { slot, reports }) = shard.find(at, key) else { return };
         let unsynced = match (slot.total as u32).wrapping_sub(update.acked) {
             // The owner already counts tokens that it granted and this node has not taken.
@@ -73,7 +74,7 @@ impl Limiter {
             unsynced => unsynced.min(reports.tenure(slot)),
         };
         if unsynced > reports.unacked(slot) || !update.level.is_finite() {
-            // Overtaken by a newer answer.
+            // The update is older than one already applied, or invalid.
             return;
         }
         reports.ack(slot, unsynced);
@@ -84,7 +85,7 @@ impl Limiter {
         if f64::from(update.level) < meter.burst() / 2.0 {
             slot.low_at = tenths(now);
             if slot.unreported() > 0 {
-                // It was quiet perhaps, and is not any more.
+                // The key may have been quiet until now.
                 self.state.dirty.mark(at.mark());
             }
         }
@@ -96,7 +97,8 @@ impl Limiter {
         add(&counts.spent_elsewhere, (held - level).max(0.0).round() as u64);
     }
 
-    /// The owner of `key` has sent word that it runs low.
+    /// Applies a warning that `key` runs low, tracking the key if necessary. Never raises its
+    /// level.
     pub(in crate::traffic) fn apply_low_level(&self, now: Instant, key: KeyHash, level: f32) {
         let (now, key) = (self.ticks(now), TableKey::new(key.0));
         let at = self.state.table.spot(key);
@@ -108,7 +110,7 @@ impl Limiter {
             match self.state.table.find_or_insert(&mut shard, (at, key), newcomer, meter.full(now))
             {
                 Insertion::Found(Entry { slot, reports }) => {
-                    // What is held and was not reported is not in the owner's level.
+                    // The owner's level does not include unacknowledged local usage.
                     let unknown = f64::from(reports.unacked(slot)).min(meter.own(
                         slot.own,
                         now,
@@ -134,7 +136,7 @@ impl Limiter {
         add(&self.state.counts.at(at.shard).spent_elsewhere, fell.max(0.0).round() as u64);
     }
 
-    /// The owner of `key` has not answered for `during` more.
+    /// Deducts other nodes' estimated usage for a further `during` of owner silence.
     pub(in crate::traffic) fn apply_owner_silence(
         &self,
         now: Instant,
@@ -146,7 +148,7 @@ impl Limiter {
         let mut shard = self.state.table.lock(at);
         let Some(meter) = self.meter(shard.meter()) else { return };
         let Some(Entry { slot, reports }) = shard.find(at, key) else { return };
-        // The others cannot take more than comes back.
+        // Other nodes cannot sustain more than the refill rate.
         let tokens = f64::from(reports.remote).min(meter.rate()) * during.as_secs_f64();
         slot.used = meter.debit(slot.used, now, tokens);
     }
@@ -162,8 +164,8 @@ impl Limiter {
         Some(self.report_of(key, slot, reports, &meter, now))
     }
 
-    /// Moves reports to `out` until it holds `most`: of keys with something unreported when `all`
-    /// is set, else of those past their threshold.
+    /// Appends reports to `out` until it holds `most`. With `all`, it covers every key with
+    /// unreported usage, and otherwise only keys past their threshold. Quiet keys are skipped.
     pub(in crate::traffic) fn drain(
         &self,
         now: Instant,
@@ -204,8 +206,8 @@ impl Limiter {
         });
     }
 
-    /// Initializes the slot that a key has just got, and reports the key that had it before when
-    /// that still matters.
+    /// Initializes a new key's slot, and queues a report for the evicted key if its usage still
+    /// matters.
     pub(super) fn init_slot(
         &self,
         slot: &mut Slot,
@@ -220,7 +222,7 @@ impl Limiter {
         if slot.unreported() == 0 || slot.used <= meter.full(now) {
             return;
         }
-        // The lock is held by a drain at most; a decision does not wait for it.
+        // A decision must not wait for this lock, so contention drops the report.
         match self.state.evicted.try_lock() {
             Some(mut evicted) if evicted.len() < MAX_EVICTED => {
                 if evicted.capacity() == 0 {
@@ -251,7 +253,7 @@ impl Limiter {
         }
     }
 
-    /// Whether there is nothing that the others would have to know.
+    /// Whether the key's usage is too small to matter to other nodes.
     fn is_quiet(&self, slot: &Slot, meter: &Meter, now: Ticks) -> bool {
         let (burst, nodes) = (meter.burst(), self.nodes());
         tenths(now).wrapping_sub(slot.low_at) >= LOW_FOR
@@ -260,9 +262,8 @@ impl Limiter {
             && meter.own(slot.own, now, nodes) < (burst / 4.0 / f64::from(nodes)).max(1.0)
     }
 
-    /// Unreported tokens that are worth a report before the interval's end. What is admitted beyond
-    /// a window's limit is not made good within the window, as it is by a bucket: so the nearer its
-    /// limit is, the more often it is reported.
+    /// The number of unreported tokens that triggers an urgent report. A fixed window cannot make
+    /// up for an excess by refilling, so it reports more often as its quota runs out.
     fn threshold(&self, slot: &Slot, meter: &Meter, now: Ticks) -> f64 {
         let (burst, nodes) = (meter.burst(), f64::from(self.nodes()));
         let worth = (burst / 2.0 / nodes).min(burst / 20.0);
@@ -273,13 +274,12 @@ impl Limiter {
     }
 }
 
-/// Wraps every 65 s; a key that is compared over a wrap is reported 5 ms later, no harm.
+/// Wraps every 65 s. At worst, a wrap delays a report by 5 ms.
 pub(super) fn milliseconds(now: Ticks) -> u16 {
     (duration(now).as_millis() & 0xffff) as u16
 }
 
-/// Wraps every 6553 s; a key that is compared over a wrap counts as low for 2 s without a reason,
-/// no harm.
+/// Wraps every 6,553 s. At worst, a wrap makes a key count as low for 2 s.
 fn tenths(now: Ticks) -> u16 {
     (duration(now).as_millis() / 100) as u16
 }

@@ -23,7 +23,8 @@ impl<'a> AwaitedRequest<'a> {
         AwaitedRequest { limits, keys, replies, now, shadowed }
     }
 
-    /// The decision by the reply to a [`RequestDecision::Ask`]; it may be another one.
+    /// Applies the reply to a [`RequestDecision::Ask`]. The result may be a query for another
+    /// limit.
     pub fn answered(
         &mut self,
         limit: usize,
@@ -57,7 +58,7 @@ impl<'a> AwaitedRequest<'a> {
         self.limits.finish(decision, &self.keys, now)
     }
 
-    /// The limits in shadow mode that would have refused the request, which was admitted.
+    /// The shadow limits that would have rejected the admitted request.
     pub fn shadowed(&self) -> ShadowRefusals {
         self.shadowed
     }

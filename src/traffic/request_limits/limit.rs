@@ -1,4 +1,4 @@
-//! One limit on requests: a limiter with a name, and perhaps the header that requests count by.
+//! One request limit: a named limiter, optionally keyed by a header.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,29 +8,29 @@ use crate::traffic::limiter::table::TableKey;
 use crate::traffic::refusals::ClientName;
 use crate::traffic::{ClockOrigin, Fetch, LimitKey, LimitPlan, LimitSubject, Limiter};
 
-/// One limit on requests, as planned.
+/// The validated configuration of one request limit.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RequestLimitPlan {
-    /// How the log, metrics and `RateLimit` fields call it.
+    /// The name used in logs, metrics and `RateLimit` headers.
     pub name: Arc<str>,
-    /// The limit. Each limit of a node has an id of its own.
+    /// The underlying limit. Its ID is unique within the node.
     pub limit: LimitPlan,
-    /// The header by whose value requests count together, in lower case; a request without it
-    /// counts as `limit.key` says, by its address unless that is the identity.
+    /// The lowercase name of the header whose value is the key. A request without the header is
+    /// keyed by identity if `limit.key` says so, and by address otherwise.
     pub header: Option<Arc<str>>,
     /// Whether requests count by their authenticated user. Without a user, `limit.key` applies.
     pub per_user: bool,
-    /// Whether answers to admitted requests tell what is left of it; refusals always do.
+    /// Whether responses to admitted requests advertise the remaining quota. Rejections always do.
     pub told: bool,
 }
 
 impl RequestLimitPlan {
-    /// What the values that requests count by are called in reports: `user`, or the header's name.
+    /// The name of the key in reports: `user`, or the header's name.
     pub fn value_name(&self) -> Option<&str> {
         if self.per_user { Some("user") } else { self.header.as_deref() }
     }
 
-    /// One bucket for all has no room for a header's values.
+    /// A rule-wide limit has a single bucket, so a header key needs a per-client table instead.
     fn limiter_plan(&self) -> LimitPlan {
         match (&self.header, self.limit.key) {
             (Some(_), LimitKey::Rule) => LimitPlan { key: LimitKey::Client, ..self.limit.clone() },
@@ -65,8 +65,8 @@ impl RequestLimit {
         RequestLimit::with(plan, limiter)
     }
 
-    /// The limit that takes this one's place after a reload, as [`Limiter::succeed`]: what was used
-    /// stays used, unless requests count by something else now.
+    /// Creates this limit's replacement after a reload, like [`Limiter::succeed`]. Usage is
+    /// preserved unless the key has changed.
     pub fn succeed(&self, plan: RequestLimitPlan, origin: impl Into<ClockOrigin>) -> Self {
         let limiter = if plan.header == self.plan.header && plan.per_user == self.plan.per_user {
             self.limiter.succeed(plan.limiter_plan(), origin)
@@ -87,19 +87,19 @@ impl RequestLimit {
         &self.plan
     }
 
-    /// How the log, metrics and `RateLimit` fields call it.
+    /// The name used in logs, metrics and `RateLimit` headers.
     pub fn name(&self) -> &str {
         &self.plan.name
     }
 
-    /// Its limiter, for [`LimiterRegistry::replace`](super::super::LimiterRegistry::replace),
-    /// counts, the queue and the way to owners.
+    /// The limiter, for [`LimiterRegistry::replace`](super::super::LimiterRegistry::replace),
+    /// counters, queuing and owner queries.
     pub fn limiter(&self) -> &Arc<Limiter> {
         &self.limiter
     }
 
-    /// How a client is called whose requests have this `value` in the header that they count by;
-    /// `None`: they count by none.
+    /// The display name of the client whose key is `value`, or `None` if the limit is not keyed by
+    /// header or user.
     pub fn name_of_value(&self, value: &[u8]) -> Option<ClientName> {
         let name = self.plan.value_name()?;
         Some(ClientName::header(name, Some(value), self.key_of_value(value).hash()))
@@ -114,7 +114,7 @@ impl RequestLimit {
         self.limiter.key_of_value(self.header_salt, value)
     }
 
-    /// What a request counts by; `None`: its client is exempt.
+    /// The key of a request, or `None` if its client is exempt.
     pub(super) fn key<'h>(
         &self,
         client: LimitSubject<'_>,

@@ -1,4 +1,4 @@
-//! Requests that were refused, for the record of the limit that did it.
+//! Records rejected requests with the limit that rejected them.
 
 use std::time::Instant;
 
@@ -6,7 +6,7 @@ use super::{MOST_REQUEST_LIMITS, RequestKeys, RequestLimits};
 use crate::traffic::LimitSubject;
 use crate::traffic::limiter::table::TableKey;
 
-/// The limits in shadow mode that would have refused a request.
+/// The shadow limits that would have rejected a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ShadowRefusals(u8);
 
@@ -17,7 +17,7 @@ impl ShadowRefusals {
         self.0 |= 1 << limit;
     }
 
-    /// Those limits, see [`RequestLimits::get`].
+    /// The limits, as indexes for [`RequestLimits::get`].
     pub fn limits(self) -> impl Iterator<Item = usize> {
         (0..MOST_REQUEST_LIMITS).filter(move |limit| self.0 & (1 << limit) != 0)
     }
@@ -29,8 +29,9 @@ impl ShadowRefusals {
 }
 
 impl RequestLimits {
-    /// Records that `limit` refused a request of `client`. `header` looks up the value of a header by
-    /// its name, in lower case: it may know less than when the request came, or another value.
+    /// Records that `limit` rejected a request from `client`. `header` looks up a header's value by
+    /// its lowercase name. The header may have been changed or removed since the keys were
+    /// computed.
     pub fn record_refusal<'h>(
         &self,
         limit: usize,

@@ -85,7 +85,7 @@ fn a_request_that_one_limit_refuses_takes_from_none() {
     assert_eq!(refused(limits.admit(&one, start)).limit, position(&limits, 2));
     assert_eq!(admitted(&limits, &two, 100, start), 2);
     assert_eq!(admitted(&limits, &three, 100, start), 1);
-    // The third still has its second token, and it is the limit on all that refuses.
+    // The third client still has its second token, so the rule-wide limit is the one that rejects.
     assert_eq!(refused(limits.admit(&three, start)).limit, position(&limits, 1));
     assert_eq!((total(&limits, 1), total(&limits, 2)), (5, 5));
     let left: Vec<_> = limits.quotas(&three, start).map(|quota| quota.remaining).collect();
@@ -278,7 +278,7 @@ proptest! {
                     let central = central.entry((at, keys.0[at].unwrap().hash())).or_default();
                     let left = central.left(limit.plan().limit.algorithm, now);
                     expected &= left > 1.0 - 1e-6;
-                    // A token that comes at this very moment may be a rounding away.
+                    // Rounding can go either way for a token that refills at exactly this time.
                     close |= left != 1.0 && (left - 1.0).abs() < 1e-6;
                     central.spent += f64::from(u8::from(decision == RequestDecision::Admit));
                 }
@@ -287,7 +287,8 @@ proptest! {
                 promised = false;
                 match decision {
                     RequestDecision::Refuse(LimitExceeded { retry_after, .. }) if patient => {
-                        // One moment earlier would be too early; then it is admitted.
+                        // The request is rejected just before `retry_after`, and admitted at that
+                        // time.
                         let early = now + retry_after - Duration::from_nanos(2);
                         let early = limits.admit(&keys, start + early);
                         prop_assert_ne!(early, RequestDecision::Admit);
@@ -311,7 +312,7 @@ proptest! {
     }
 }
 
-/// A patient client is let in at the very moment that its refusal named, whatever else is asked.
+/// A client that waits exactly `retry_after` is admitted, regardless of other requests.
 #[test]
 fn after_retry_after_the_request_is_admitted() {
     let start = time::now();

@@ -21,7 +21,7 @@ fn client(n: u32) -> IpAddr {
     IpAddr::V4(n.into())
 }
 
-/// Ten tokens, which is all that a bucket holds.
+/// Takes ten tokens, which empties the bucket.
 fn spend(limiter: &Limiter, client: IpAddr, now: Instant) {
     (0..10).for_each(|_| assert_eq!(limiter.admit(client, now), Decision::Admit));
 }
@@ -86,7 +86,7 @@ fn a_carried_over_limiter_keeps_its_totals_and_a_new_one_begins_above_the_old() 
     let before: u64 = drain(&limits, start, 10).iter().map(|row| row.total).sum();
     assert_eq!(before, 20);
 
-    // Its plan changed, say; and once it was away altogether.
+    // The limit is removed, and later added again as a new limiter.
     let again = limiter(1, LimitScope::Cluster, start);
     limits.replace(vec![Arc::clone(&stays)]);
     limits.replace(vec![Arc::clone(&stays), Arc::clone(&again)]);
@@ -106,7 +106,7 @@ fn a_limiter_that_joins_later_knows_how_many_share_it() {
     limits.set_cluster_size(start, shared(10));
     let late = limiter(1, LimitScope::Cluster, start);
     limits.replace(vec![Arc::clone(&late)]);
-    // A quarter of an even share of the burst is below one token: reported at once.
+    // A quarter of an equal share of the burst is below one token, so the report is immediate.
     late.admit(client(1), start);
     assert_eq!(drain(&limits, start, 10).len(), 1);
 }

@@ -1,12 +1,12 @@
-//! A set: the few slots among which a key may be, laid out by what a decision reads.
+//! A set: the eight slots that can hold a key, laid out to minimize cache misses.
 //!
 //! ```text
 //!   cache line   0        1 2 3 4           5 6
 //!   set        │ 8 keys │ 8 slots of 32 B │ 8 reports of 16 B │    56 B per key
 //! ```
 //!
-//! Nearly every decision finds its set in no cache: it reads the line of the keys, and the one line
-//! that the key's slot is in. What only reports need lies apart, in the slots' report states.
+//! A set is rarely in the CPU cache. A decision reads only two lines: the keys, and the key's slot.
+//! Fields that only reports need are stored separately.
 
 use super::TableKey;
 use crate::traffic::limiter::meter::BucketState;
@@ -15,10 +15,11 @@ use crate::traffic::limiter::meter::BucketState;
 pub(super) const WAYS: usize = 8;
 /// Bytes of a set that a decision may read: up to the last slot.
 pub(super) const DECISION: usize = 5 * 64;
-/// How far back a report state goes at least, and at most twice as far; in tokens.
+/// Differences between totals are clamped once per this many tokens, so they stay below twice this
+/// value.
 const SPAN: u64 = 1 << 31;
 
-/// A set begins with a cache line.
+/// The slots of one set, aligned to a cache line.
 #[derive(Clone, Debug, Default)]
 #[repr(C, align(64))]
 pub(in crate::traffic) struct Set {
@@ -30,32 +31,31 @@ pub(in crate::traffic) struct Set {
 
 const _: () = assert!(size_of::<Set>() == 7 * 64);
 
-/// What a decision has to know of one key.
+/// The state of one key that a decision needs.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::traffic) struct Slot {
     /// Tokens used by all nodes together.
     pub(in crate::traffic) used: BucketState,
     /// Tokens used by this node, leaking at its share of the rate.
     pub(in crate::traffic) own: BucketState,
-    /// Tokens admitted by this node, cumulative over tenures.
+    /// Tokens admitted by this node. It never decreases, even if the key is evicted and returns.
     pub(in crate::traffic) total: u64,
     /// The low bits of the `total` that was reported last.
     reported: u32,
     /// When a report went out last, in milliseconds, wrapping.
     pub(in crate::traffic) reported_at: u16,
-    /// When the owner last reported that the key runs low, in tenths of a second, wrapping; see
-    /// `Limiter`.
+    /// When the owner last reported that the key runs low, in wrapping tenths of a second.
     pub(in crate::traffic) low_at: u16,
 }
 
-/// What reports of one key need besides its slot.
+/// The additional state of one key that reports need.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::traffic) struct ReportState {
-    /// The low bits of the `total` that this tenure began with.
+    /// The low bits of `total` when the key was inserted, which starts its tenure.
     began: u32,
-    /// The low bits of the newest `total` that is in a level from the owner.
+    /// The low bits of the latest `total` that the owner has acknowledged.
     acked: u32,
-    /// What the other nodes took per second, by the owner's last level.
+    /// Other nodes' usage per second, according to the owner's last level.
     pub(in crate::traffic) remote: f32,
     /// When the owner last denied a token, in wrapping milliseconds. 0 means never.
     pub(in crate::traffic) denied_at: u32,
@@ -68,7 +68,7 @@ pub(in crate::traffic) struct Entry<'a> {
     pub(in crate::traffic) reports: &'a mut ReportState,
 }
 
-/// A key with all that is known of it, out of its set.
+/// A key and its complete state, stored outside a set.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::traffic) struct KeyState {
     pub(in crate::traffic) key: TableKey,
@@ -77,16 +77,16 @@ pub(in crate::traffic) struct KeyState {
 }
 
 impl Set {
-    /// Which slot `key` has.
+    /// The index of the slot that holds `key`.
     pub(super) fn way_of(&self, key: TableKey) -> Option<usize> {
         self.keys.iter().position(|known| *known == key.0)
     }
 
-    /// The slot that a newcomer would get: a free one, or that of the fullest bucket.
+    /// The slot for a new key: a free one, or else the one with the fullest bucket.
     pub(super) fn way_for(&self, key: TableKey) -> usize {
         self.keys.iter().position(|known| *known == 0).unwrap_or_else(|| {
-            // Among equals the newcomer's hash decides: were it always the first, the key there
-            // would never stay long enough to be limited.
+            // Break ties by the new key's hash. If the first slot always lost, its key would never
+            // stay long enough to be limited.
             let first = key.0 as usize % WAYS;
             (1..WAYS).map(|n| (first + n) % WAYS).fold(first, |fullest, way| {
                 if self.slots[way].used < self.slots[fullest].used { way } else { fullest }
@@ -126,7 +126,7 @@ impl Set {
 }
 
 impl KeyState {
-    /// A key whose tenure begins, at `total`.
+    /// Creates the state of a newly inserted key, starting at `total`.
     pub(super) fn new(key: TableKey, used: BucketState, total: u64) -> Self {
         let low = total as u32;
         let slot = Slot { used, total, reported: low, ..Slot::default() };
@@ -143,24 +143,24 @@ impl KeyState {
 }
 
 impl Slot {
-    /// Tokens that were not reported; stops growing somewhere above 2³¹.
+    /// Unreported tokens. Saturates somewhere above 2³¹.
     pub(in crate::traffic) fn unreported(&self) -> u32 {
         (self.total as u32).wrapping_sub(self.reported)
     }
 
-    /// All of it was reported, at `at` in milliseconds.
+    /// Marks the whole total as reported at the time `at`, in milliseconds.
     pub(in crate::traffic) fn mark_reported(&mut self, at: u16) {
         (self.reported, self.reported_at) = (self.total as u32, at);
     }
 }
 
 impl ReportState {
-    /// The part of the slot's total in this tenure; stops growing somewhere above 2³¹.
+    /// Tokens admitted since the key was inserted. Saturates somewhere above 2³¹.
     pub(in crate::traffic) fn tenure(&self, slot: &Slot) -> u32 {
         (slot.total as u32).wrapping_sub(self.began)
     }
 
-    /// Tokens that are in no level from the owner; stops growing somewhere above 2³¹.
+    /// Tokens that the owner has not acknowledged. Saturates somewhere above 2³¹.
     pub(in crate::traffic) fn unacked(&self, slot: &Slot) -> u32 {
         (slot.total as u32).wrapping_sub(self.acked)
     }
@@ -172,7 +172,7 @@ impl ReportState {
 }
 
 impl Entry<'_> {
-    /// A token was admitted.
+    /// Counts an admitted token.
     pub(in crate::traffic) fn count(&mut self) {
         self.slot.total += 1;
         if self.slot.total.is_multiple_of(SPAN) {
@@ -180,8 +180,8 @@ impl Entry<'_> {
         }
     }
 
-    /// Keeps the differences between totals from wrapping: none grows beyond what is left here and
-    /// a span.
+    /// Clamps the differences between totals to below `SPAN`, so they cannot wrap before the next
+    /// call.
     #[cold]
     fn forget(&mut self) {
         let now = self.slot.total as u32;
@@ -206,7 +206,7 @@ mod tests {
             let (slot, reports) = (&*entry.slot, &*entry.reports);
             let most = [slot.unreported(), reports.tenure(slot), reports.unacked(slot)];
             assert!(most.iter().all(|most| *most == SPAN as u32 - 1 || span == 1), "{most:?}");
-            // The most before the next time.
+            // Advance to the highest total before the next clamp.
             entry.slot.total += SPAN - 1;
             assert!(entry.reports.tenure(entry.slot) > SPAN as u32, "span {span}");
         }

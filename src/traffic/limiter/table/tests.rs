@@ -21,12 +21,12 @@ fn used(tokens: u64) -> BucketState {
     meter(100.0).debit(full(), 0, tokens as f64)
 }
 
-/// A full bucket, at the beginning.
+/// A full bucket at tick 0.
 fn full() -> BucketState {
     meter(100.0).full(0)
 }
 
-/// What becomes of a newcomer that has used so many tokens.
+/// Inserts a new key that has used `tokens`, and returns the outcome.
 fn insert(table: &Table, key: u64, tokens: u64, full: BucketState) -> Option<Option<KeyState>> {
     let key = TableKey::new(key);
     let at = table.spot(key);
@@ -43,7 +43,7 @@ fn find<T>(table: &Table, key: u64, look: impl FnOnce(Entry<'_>) -> T) -> Option
     table.lock(at).find(at, key).map(look)
 }
 
-/// One set, whose keys 1 to 8 have used so many tokens.
+/// A table with one set, in which keys 1 to 8 have used `tokens`.
 fn full_set(tokens: [u64; WAYS]) -> Table {
     let table = table(WAYS);
     for (n, tokens) in tokens.into_iter().enumerate() {
@@ -103,7 +103,7 @@ fn refilled_buckets_in_a_full_table_do_not_cause_evictions() {
 #[test]
 fn refilled_buckets_make_room_before_the_table_grows() {
     let table = table(1 << 17);
-    // Each needs its slot while a thousand more come.
+    // Each key needs its slot until 1,000 more keys have arrived.
     for key in 0..1_000_000u64 {
         let now = key * ticks_of(Duration::from_millis(1));
         let full = meter(100.0).full(now);
@@ -181,7 +181,7 @@ fn totals_only_grow_over_evictions() {
     for key in 1..=WAYS as u64 {
         find(&table, key, |entry| entry.slot.total = 500).unwrap();
     }
-    // Two leave, come back, and begin where they stood or above.
+    // Two evicted keys return, and start at or above their earlier totals.
     let left = [100, 101]
         .map(|key| insert(&table, key, 60, full()).flatten().expect("no key was evicted"));
     for KeyState { key, .. } in left {
@@ -208,7 +208,7 @@ fn a_smaller_table_keeps_the_emptiest_and_no_total_comes_back() {
     let kept = (1..=2000).filter(|key| find(&table, *key, |_| ()).is_some());
     let sum: u64 = kept.map(|key| 1 + key % 90).sum();
     assert!(sum / table.held() > 70, "{} tokens on average", sum / table.held());
-    // One that comes back begins above what was reported of it.
+    // A returning key starts at or above its reported total.
     let gone = (1..=2000).find(|key| find(&table, *key, |_| ()).is_none()).unwrap();
     assert!(insert(&table, gone, 95, full()).is_some());
     assert!(find(&table, gone, |entry| entry.slot.total).unwrap() >= 1000 + gone);
@@ -218,7 +218,7 @@ fn a_smaller_table_keeps_the_emptiest_and_no_total_comes_back() {
 fn keys_in_any_row_spread_evenly_over_the_sets() {
     let table = table(1 << 13);
     let number = table.marks();
-    // One after another, far apart, and differing in their highest bits alone.
+    // The keys are consecutive, far apart, or differ only in their highest bits.
     for step in [1, 1 << 20, 0x9e37_79b9_7f4a_7c15, 1 << 48] {
         let mut keys = vec![0u32; number];
         for n in 1..=10 * number as u64 {

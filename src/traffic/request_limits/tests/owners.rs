@@ -19,7 +19,7 @@ fn node(plans: &[RequestLimitPlan], start: Instant) -> (RequestLimits, LimiterRe
     (limits, registry)
 }
 
-/// Decides about a request; `reply` answers what is asked of the limit with this id.
+/// Decides a request. `reply` supplies the owner's reply for the limit with the given ID.
 fn decide(
     limits: &RequestLimits,
     keys: &RequestKeys,
