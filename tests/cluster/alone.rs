@@ -1,4 +1,4 @@
-//! A node that receives nothing from its peers says so, and as much of the cause as it can see.
+//! A node that receives nothing from its peers reports this, with the cause where it can tell.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use crate::support::ring;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Keys and label of a node.
+/// A node's encryption keys and cluster label.
 type Spoken = (&'static [u8], &'static str);
 
-/// Two nodes that ask each other.
+/// Two nodes that have each other as seeds.
 fn pair(one: Spoken, other: Spoken) -> Fabric {
     let mut fabric = Fabric::new(1, LAN);
     fabric.keys = None;
@@ -80,7 +80,7 @@ fn a_node_that_receives_nothing_reports_that() {
 fn a_node_whose_only_seed_is_itself_is_not_missing_anybody() {
     let mut fabric = Fabric::new(3, LAN);
     let first = fabric.host();
-    // Its own name, as Debian writes it into `/etc/hosts`.
+    // Debian maps the host's own name to this address in `/etc/hosts`.
     fabric.hosts[first].seeds.push(([127, 0, 1, 1], 9090).into());
     fabric.start(first);
     fabric.run(100 * SECOND);

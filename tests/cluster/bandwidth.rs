@@ -1,5 +1,5 @@
-//! Bandwidth over the cluster in virtual time: real machines, real pacers, readers that move as
-//! many bytes as they may.
+//! Cluster-wide bandwidth limits in virtual time, with real gossip machines and pacers. Simulated
+//! readers transfer as many bytes as they are allowed.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -17,11 +17,11 @@ const MS: Duration = Duration::from_millis(1);
 const RATE: u64 = 10_000_000;
 const KEY: CapKey = CapKey { limit: LimitId(6), key: KeyHash(77) };
 
-/// One key, a pacer of it on every host.
+/// One key, with a pacer on every host.
 struct Lab {
     fabric: Fabric,
     pacers: Vec<Option<Arc<Pacer>>>,
-    /// Bytes per second that each would move.
+    /// Each host's demand, in bytes per second.
     wants: Vec<f64>,
     due: Vec<f64>,
     /// Bytes moved by each since the last call.
@@ -63,7 +63,7 @@ impl Lab {
         }
     }
 
-    /// What each moves in `time`, as a part of the rate.
+    /// Runs for `time`, and returns each host's throughput as a fraction of the rate.
     fn parts(&mut self, time: Duration) -> Vec<f64> {
         self.moved.fill(0);
         self.run(time);
@@ -85,7 +85,7 @@ const ALL: f64 = 2.0 * RATE as f64;
 fn one_node_that_moves_has_nearly_the_whole_rate_within_a_second() {
     for nodes in [1, 3, 10] {
         let mut lab = Lab::new(80, LAN, nodes);
-        // What readers have ready at any time is little beside the rate.
+        // Readers buffer little data compared with the rate.
         lab.wants[nodes - 1] = ALL;
         let first = lab.parts(SECOND)[nodes - 1];
         let then = lab.parts(2 * SECOND)[nodes - 1];
@@ -159,7 +159,7 @@ pub(crate) fn a_dead_nodes_part_returns_and_a_silent_owner_leaves_nobody_less_th
     let parts = lab.parts(SECOND / 2);
     println!("without an owner: {parts:.3?}");
     assert!(others[..2].iter().all(|host| parts[*host] > 0.2), "{parts:?}");
-    // Another node is the owner once it is found failed.
+    // Another node becomes the owner once the failure is detected.
     lab.run(4 * SECOND);
     let parts = lab.parts(SECOND);
     assert!(others[..2].iter().all(|host| parts[*host] > 0.45), "{parts:?}");

@@ -1,7 +1,10 @@
-//! The bars of a limit over the cluster, in virtual time with the real limiter and the real gossip:
-//! each test holds some of them with three and ten nodes, and fails when one breaks. The whole
-//! table, with more nodes, other intervals and bad links, is written to `docs/internals/limits.md` by `cargo
-//! test --profile sim --test cluster -- --ignored the_table_of_bars`.
+//! Accuracy targets ("bars") for cluster-wide limits, in virtual time with the real limiter and
+//! gossip. Each test checks some targets on three and ten nodes.
+//!
+//! This command writes the full table, with more nodes, other intervals and lossy links, to
+//! `docs/internals/limits.md`:
+//!
+//! `cargo test --profile sim --test cluster -- --ignored the_table_of_bars`
 
 use std::fmt::Write as _;
 use std::num::NonZeroU32;
@@ -16,7 +19,7 @@ use crate::fabric::{BAD, LAN, Links};
 use crate::scenarios::{Pattern, Place};
 use crate::world::{BURST, RATE};
 
-/// 50 ms from node to node and back, and every fiftieth datagram is lost.
+/// A 50 ms round trip with 2% loss.
 const FAR: Links = Links {
     loss: 0.02,
     twice: 0.001,
@@ -124,7 +127,7 @@ fn a_healed_partition_refuses_nobody_falsely_and_converges() {
 fn each_side_of_a_partition_keeps_the_limit_or_its_share_of_it() {
     for place in [lan(4), lan(10)] {
         let (apart, healed, _) = place.partition(3.0, Sharing::default());
-        // Both sides, ten seconds; a burst more or less at either end of them.
+        // Covers both sides for ten seconds. The tolerance allows for a burst at either end.
         at_most("each side", apart.admitted as f64 / (20.0 * RATE) - 1.0, 0.002);
         assert!(healed.jain() >= 0.95, "fairness after the heal {}", healed.jain());
         at_most("both sides in proportion", place.proportional(), 0.35);
@@ -140,8 +143,8 @@ fn the_death_of_a_keys_owner_neither_opens_nor_closes_the_limit() {
         let (_, counts) = place.owner_killed(0.8);
         at_most("refused below the limit", counts.falsely_refused(), 0.01);
     }
-    // Where each node takes so little that it hardly reports, nobody is refused for what was
-    // refilled long before it was told.
+    // Each node has so little usage that it rarely reports. Late reports of tokens that have
+    // already refilled must not cause rejections.
     assert_eq!(lan(50).owner_killed(0.8).1.refused, 0);
 }
 
@@ -251,10 +254,10 @@ fn the_table_of_bars() {
     assert!(broken.is_empty(), "bars are broken: {broken:#?}");
 }
 
-/// What a cell says, and whether the bar holds.
+/// A cell's text, and whether its target is met.
 type Cell = (String, bool);
 
-/// The table, and which bars it breaks.
+/// Returns the table and the targets that were missed.
 fn table() -> (String, Vec<String>) {
     let far = Place { links: FAR, profile: Profile::Wan, ..lan(10) };
     let places = [lan(3), lan(10), lan(50), lan(100), bad(10), far];
@@ -267,7 +270,7 @@ fn table() -> (String, Vec<String>) {
     let mut row = |what: &str, bar: &str, measure: &dyn Fn(&Place) -> Cell| {
         let cells: Vec<Cell> = places.iter().map(measure).collect();
         println!("{what}: {cells:?}");
-        // Across a wide area there are none.
+        // The WAN column has no targets.
         let near = cells.iter().zip(&places).take(5);
         broken.extend(near.filter(|((_, holds), _)| !holds).map(|((cell, _), place)| {
             format!("{what}: {cell}, {} nodes, {} lost", place.nodes, place.links.loss)

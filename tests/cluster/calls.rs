@@ -1,4 +1,4 @@
-//! Calls between nodes: who answers, and what is said of who does not.
+//! Calls between nodes: their responses, and how unresponsive nodes are reported.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::versions::NodeVersion;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Host 0 asks all others, or one; what came of it by name, and how long that took.
+/// Host 0 calls all other nodes, or only `to`. Returns the results by name, and the time taken.
 fn ask(fabric: &mut Fabric, to: Option<&str>, question: &[u8]) -> (Vec<PeerAnswer>, Duration) {
     fabric.called.clear();
     let (call, to) = (CallId((fabric.now - fabric.began).as_nanos() as u64), to.map(Into::into));
@@ -78,7 +78,7 @@ fn a_peer_that_never_answers_or_is_cut_off_or_dead_costs_two_seconds_and_no_othe
     assert_eq!(answers[..2], [silent("n1"), silent("n2")]);
     assert!(matches!(answers[2].answer, Err(NoAnswer::Failed(_))), "{answers:?}");
     assert_eq!(answers[3], answer("n4", Ok(b"who")));
-    // Nothing of it is left, and it has time for others again.
+    // The call leaves no state behind, and the node can serve new calls.
     fabric.heal();
     fabric.hosts[1].answers_after = Some(SECOND / 100);
     fabric.run(5 * SECOND);
@@ -93,14 +93,14 @@ fn a_peer_of_an_older_version_is_said_to_be_one_and_stays_well() {
     let want = [answer("n1", Err(NoAnswer::Older)), answer("n2", Ok(b"who"))];
     let before = fabric.machine(1).metrics().dropped;
     assert_eq!(ask(&mut fabric, None, b"who").0, want);
-    // Known by now, it is not asked again.
+    // The peer is now known not to support calls, so it is not called again.
     let answered = fabric.machine(1).metrics().push_pulls.answered;
     for _ in 0..5 {
         assert_eq!(ask(&mut fabric, None, b"who").0, want);
     }
     assert_eq!(fabric.machine(1).metrics().push_pulls.answered, answered);
     assert_eq!(fabric.machine(1).metrics().dropped, before);
-    // After its upgrade it is.
+    // After an upgrade, the peer is called again.
     fabric.kill(1);
     fabric.run(5 * SECOND);
     fabric.hosts[1].version = NodeVersion::Today;

@@ -1,5 +1,5 @@
-//! Circuits of one backend in virtual time: real circuits, permits and machines; clients and the backend
-//! are made up. In every run the probes that are at the backend are counted.
+//! Circuit breakers for one backend in virtual time. Circuits, permits and gossip machines are
+//! real, and clients and the backend are simulated. Every run counts the probes at the backend.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,26 +18,26 @@ use crate::versions::{NodeVersion, SEVERAL};
 const SECOND: Duration = Duration::from_secs(1);
 const STEP: Duration = Duration::from_millis(5);
 const OPEN_FOR: Duration = Duration::from_secs(2);
-/// What a request takes at the backend.
+/// The backend's response time.
 const ANSWER: Duration = Duration::from_millis(150);
 const FAILURES: u32 = 5;
 
-/// One node's side.
+/// The state of one node.
 struct Side {
     circuit: Arc<SharedCircuit>,
     cap: Arc<SharedCap>,
     in_a_row: u32,
-    /// Requests a second.
+    /// Requests per second.
     rate: f64,
-    /// Its way to the backend works.
+    /// The node can reach the backend.
     reaches: bool,
-    /// When its requests are answered.
+    /// When its in-flight requests complete.
     requests: Vec<Instant>,
-    /// The probe for which it asks for the right.
+    /// The probe for which the node has requested the permit.
     asking: Option<(RequestId, u64)>,
-    /// The probe at the backend, and when it is answered.
+    /// The in-flight probe, and when it completes.
     probe: Option<(u64, Instant)>,
-    /// It holds the right, until then after a probe that failed.
+    /// After a failed probe, the node keeps the probe permit until this time.
     right_until: Option<Instant>,
     has_right: bool,
 }
@@ -45,13 +45,13 @@ struct Side {
 struct Lab {
     fabric: Fabric,
     sides: Vec<Option<Side>>,
-    /// The backend answers well.
+    /// The backend is healthy.
     well: bool,
     next_look: Instant,
     next_id: u64,
     probes: u32,
     most_at_once: usize,
-    /// Requests that reached the backend and were no probes.
+    /// Non-probe requests that reached the backend.
     others: u32,
 }
 
@@ -69,7 +69,7 @@ impl Lab {
             others: 0,
         };
         for node in 0..nodes {
-            // The first release has no circuits: such a node takes part as an owner of permits.
+            // The first release has no circuits, so such a node only acts as an owner of permits.
             let serves = lab.fabric.hosts[node].version != NodeVersion::Released;
             lab.sides.push(serves.then(|| lab.side(node)));
         }
@@ -177,7 +177,7 @@ impl Lab {
         }
     }
 
-    /// The request is the probe, once it has the right.
+    /// Sends the request as a probe once the node has the probe permit.
     fn seek(&mut self, node: usize, number: u64) {
         let now = self.fabric.now;
         let side = self.sides[node].as_mut().expect("it serves");
@@ -232,7 +232,8 @@ fn one_probe_at_a_time_reaches_a_dead_backend_and_its_return_closes_all_circuits
         lab.run(40 * SECOND);
         let probes = lab.probes;
         assert_eq!((lab.others, lab.most_at_once), (0, 1), "{nodes} nodes");
-        // One in two seconds and what it takes, and seldom a second before all know of the first.
+        // Expect one probe per two seconds plus its response time. Occasionally a second probe
+        // starts before all nodes know of the first.
         assert!((12..=25).contains(&probes), "{probes} probes");
         lab.well = true;
         let closed = lab.until(false, OPEN_FOR + 2 * SECOND);
@@ -273,7 +274,7 @@ fn a_node_without_requests_keeps_nobody_from_probing() {
     let mut lab = lab(212, LAN, 3);
     lab.well = false;
     lab.until(true, 3 * SECOND);
-    // Whoever probed last, and holds the right, gets no request any more.
+    // The node that probed last, and still holds the permit, stops receiving requests.
     while lab.probes == 0 {
         lab.run(STEP);
     }
@@ -293,10 +294,10 @@ fn a_node_whose_own_way_is_broken_stands_alone_with_it() {
     assert_eq!(lab.open(), [true, false, false]);
     lab.at(0).reaches = true;
     lab.until(false, OPEN_FOR + 2 * SECOND);
-    // Two of three are most of them.
+    // Two of three nodes are a majority.
     (lab.at(0).reaches, lab.at(1).reaches) = (false, false);
     lab.until(true, 3 * SECOND);
-    // The third finds out that the backend is well, again and again: it keeps most of its requests.
+    // The third node repeatedly finds the backend healthy, so it still serves most of its requests.
     (lab.at(0).reaches, lab.at(1).reaches) = (true, true);
     lab.until(false, 2 * OPEN_FOR + 2 * SECOND);
 }

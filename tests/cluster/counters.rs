@@ -1,5 +1,5 @@
-//! Counters in virtual time: after a quiet second the owner of a key knows what all nodes spent,
-//! exactly once, whatever the links and processes did.
+//! Counters in virtual time. After a quiet second, a key's owner has counted the usage of all nodes
+//! exactly once, despite link and process failures.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::support::{ALGORITHM, BURST, LIMIT};
 const SECOND: Duration = Duration::from_secs(1);
 const KEYS: u64 = 20;
 
-/// Spends at random for `seconds`; what each host spent by key.
+/// Uses tokens at random for `seconds`, and returns each host's usage by key.
 fn spend(fabric: &mut Fabric, seconds: u32) -> Vec<Vec<u64>> {
     let mut spent = vec![vec![0; KEYS as usize + 1]; fabric.hosts.len()];
     for _ in 0..seconds * 100 {
@@ -28,7 +28,7 @@ fn spend(fabric: &mut Fabric, seconds: u32) -> Vec<Vec<u64>> {
     spent
 }
 
-/// Every key's owner knows what all nodes together spent of it.
+/// Asserts that every key's owner has the total usage of all nodes.
 fn sums_are_true(fabric: &Fabric, spent: &[Vec<u64>]) {
     for key in 1..=KEYS {
         let truth: u64 = spent.iter().map(|spent| spent[key as usize]).sum();
@@ -36,7 +36,7 @@ fn sums_are_true(fabric: &Fabric, spent: &[Vec<u64>]) {
     }
 }
 
-/// The tokens of `key` that are spent, by its owner.
+/// The usage of `key` according to its owner.
 pub(crate) fn known(fabric: &Fabric, key: u64) -> Option<u64> {
     let owners = fabric.machine(0).limit_sync().owners();
     let owner = owners.of(LIMIT, KeyHash(key)).expect("there are members").primary;
@@ -80,11 +80,10 @@ fn a_restart_forgets_next_to_nothing_and_counts_twice_no_more_than_what_is_recen
     }
     fabric.run(SECOND);
     for key in 1..=KEYS {
-        // A new owner learns the level from the nodes that hold it: to within a two-hundredth of
-        // the burst.
+        // A new owner adopts the level from the reporters, to within 0.5% of the burst.
         let truth: u64 = spent.iter().map(|spent| spent[key as usize]).sum();
-        // A node that reports only after that is new to the owner, which counts its recent use:
-        // here, where no tokens come back, all of it.
+        // A node that reports after the adoption is new to the owner, which counts its recent
+        // usage. Nothing refills here, so that is all of its usage.
         let late = spent.iter().map(|spent| spent[key as usize]).max().unwrap_or(0);
         let known = known(&fabric, key).expect("a level");
         let bounds = truth.saturating_sub(BURST / 200)..=truth + late;

@@ -1,4 +1,4 @@
-//! Many keys at once over a cluster in virtual time.
+//! Many concurrent keys in a cluster, in virtual time.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -30,7 +30,8 @@ fn bytes(fabric: &Fabric) -> u64 {
     fabric.living().iter().map(|node| fabric.machine(*node).traffic().bytes_sent()).sum()
 }
 
-/// `connections` random clients of `keys` ask random nodes every millisecond for `seconds`.
+/// Every millisecond for `seconds`, connects `connections` random clients out of `keys` to random
+/// nodes.
 fn run(fabric: &mut Fabric, keys: u32, connections: u32, seconds: u32) -> u64 {
     let mut admitted = 0;
     for _ in 0..seconds * 1000 {
@@ -50,14 +51,14 @@ fn run(fabric: &mut Fabric, keys: u32, connections: u32, seconds: u32) -> u64 {
 
 #[derive(Debug)]
 pub(crate) struct Crowd {
-    /// Sent by a node.
+    /// Gossip traffic sent per node.
     pub(crate) bytes_per_second: f64,
     pub(crate) admitted: f64,
     /// What one bucket per key would have admitted.
     pub(crate) limit: f64,
 }
 
-/// `keys` keys at five times a limit of 20/s each, for which nobody waits.
+/// Loads `keys` keys at five times an optimistic limit of 20/s.
 pub(crate) fn saturated(keys: u32, nodes: usize, cap: u64) -> Crowd {
     let (rate, burst) = (20.0, 40.0);
     let sharing = Sharing { consistency: Consistency::Optimistic, ..Sharing::default() };
@@ -74,8 +75,8 @@ pub(crate) fn saturated(keys: u32, nodes: usize, cap: u64) -> Crowd {
     }
 }
 
-/// `keys` keys asked for once a second each, a hundredth of their limit: bytes that a node sends a
-/// second.
+/// Loads `keys` keys once per second each, which is 1% of their limit. Returns the bytes sent per
+/// node and second.
 pub(crate) fn quiet(keys: u32, nodes: usize) -> f64 {
     let plan = LimitPlan { max_keys: keys + keys / 4, ..plan(100.0, 100.0) };
     let mut fabric = cluster(nodes, plan, 3 << 20);
@@ -86,8 +87,8 @@ pub(crate) fn quiet(keys: u32, nodes: usize) -> f64 {
     (bytes(&fabric) - before) as f64 / f64::from(seconds) / nodes as f64
 }
 
-/// New clients flood a strict limit: `per_second` over all nodes, each once. Bytes that the busiest
-/// node sends a second.
+/// Floods a strict limit with `per_second` one-time clients across all nodes. Returns the bytes per
+/// second sent by the busiest node.
 pub(crate) fn strict_flood(per_second: u32, nodes: usize, cap: u64) -> f64 {
     let mut fabric = cluster(nodes, plan(5.0, 5.0), cap);
     let sent = |fabric: &Fabric| -> Vec<u64> {

@@ -1,7 +1,9 @@
-//! A network in virtual time. Real gossip machines, everything around them simulated: events in a
-//! heap ordered by (time, order, sequence), chance only from one seed. `SIM_SEED=… cargo test`
-//! replays a run. Gossip is sealed, unless a test or `SIM_PLAINTEXT=1` says otherwise; all nodes
-//! are of one version, unless a test or `SIM_VERSIONS=1` says otherwise.
+//! A simulated network that runs real gossip machines in virtual time. Events are kept in a heap
+//! ordered by (time, order, sequence), and all randomness comes from one seed, so `SIM_SEED=… cargo
+//! test` replays a run.
+//!
+//! Gossip is encrypted unless a test or `SIM_PLAINTEXT=1` disables it. All nodes run the same
+//! version unless a test or `SIM_VERSIONS=1` mixes versions.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap, HashSet, VecDeque};
@@ -39,25 +41,25 @@ use crate::support::{FakeLimiter, ring};
 use crate::translator::StreamTranslator;
 use crate::versions::{NodeVersion, translate, versions};
 
-/// The wall clock that all nodes start from, milliseconds since 1970.
+/// The initial wall-clock time of all nodes, in Unix milliseconds.
 pub(crate) const EPOCH_MS: u64 = 1_800_000_000_000;
-/// A cut or a stall explains failures seen up to this long after it ended.
+/// Failures detected this long after a cut or stall has ended do not count as false.
 const EXPLAINS: Duration = Duration::from_secs(10);
 
-/// What the links do to every datagram.
+/// The loss and delay that links apply to datagrams.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Links {
-    /// Share lost.
+    /// The fraction of datagrams that are lost.
     pub(crate) loss: f64,
-    /// Share that arrives twice.
+    /// The fraction of datagrams that are duplicated.
     pub(crate) twice: f64,
-    /// One way, at least.
+    /// Minimum one-way delay.
     pub(crate) latency: Duration,
-    /// Added at random, which also reorders.
+    /// Maximum random extra delay, which also reorders datagrams.
     pub(crate) jitter: Duration,
 }
 
-/// A LAN that loses nothing.
+/// A lossless LAN.
 pub(crate) const LAN: Links = Links {
     loss: 0.0,
     twice: 0.0,
@@ -65,7 +67,7 @@ pub(crate) const LAN: Links = Links {
     jitter: Duration::from_micros(400),
 };
 
-/// A LAN in a bad state: loses, doubles and reorders.
+/// A degraded LAN that loses, duplicates and reorders datagrams.
 pub(crate) const BAD: Links = Links {
     loss: 0.05,
     twice: 0.01,
@@ -73,14 +75,14 @@ pub(crate) const BAD: Links = Links {
     jitter: Duration::from_millis(4),
 };
 
-/// The state on disk, which outlives a host's process.
+/// A host's state on disk, which persists across restarts.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Disk {
     pub(crate) node: u64,
     pub(crate) state: State,
     pub(crate) overrides: Vec<OverrideRow>,
 }
-/// Sites 50 ms apart whose links lose 2 %.
+/// Sites 50 ms apart, with 2% loss.
 pub(crate) const FAR: Links = Links {
     loss: 0.02,
     twice: 0.001,
@@ -99,7 +101,7 @@ pub(crate) struct Host {
     /// `None` while its process is dead.
     pub(crate) machine: Option<GossipMachine>,
     pub(crate) fake_limiter: Arc<FakeLimiter>,
-    /// Instead of `fake_limiter`, where the fabric has a limit.
+    /// Replaces `fake_limiter` if the fabric has a limit.
     pub(crate) limiter: Option<Arc<Limiter>>,
     /// The limits of its next process, if a test provides them.
     pub(crate) registry: Option<Arc<LimiterRegistry>>,
@@ -114,20 +116,20 @@ pub(crate) struct Host {
     pub(crate) loads: Arc<LoadTable>,
     /// The circuits of its backends.
     pub(crate) circuits: Arc<CircuitTable>,
-    /// The secrets by which its process seals session tickets.
+    /// The process's session ticket encryption keys.
     pub(crate) tickets: Arc<TicketKeys>,
-    /// Secrets that its processes made.
+    /// The number of ticket keys that its processes have generated.
     pub(crate) minted: Arc<AtomicU64>,
-    /// How it answers its peers, and how long that takes; `None`: never.
+    /// The handler for calls from peers, and its delay. With a delay of `None`, it never responds.
     pub(crate) answers_with: fn(&[u8]) -> Vec<u8>,
     pub(crate) answers_after: Option<Duration>,
-    /// The version that it is of, for the others.
+    /// The version that the host appears to run.
     pub(crate) version: NodeVersion,
     /// Added to the wall clock when a process starts.
     pub(crate) clock_off_ms: i64,
     /// Whether its clock has ever been off.
     clock_was_off: bool,
-    /// What it keeps over restarts, when it has a disk.
+    /// State that persists across restarts, if the host has a disk.
     pub(crate) disk: Option<Disk>,
     boots: u64,
     boot: u64,
@@ -159,13 +161,13 @@ enum What {
         what: Flow,
     },
     Seeds(usize, u64),
-    /// A node's answer to a peer, unless it started anew.
+    /// A node's response to a peer's call, dropped if the node has restarted.
     Answer(usize, u64, StreamId, Vec<u8>),
     Thaw(usize),
     Wake(usize),
 }
 
-/// One end of a stream: a process of a host, and its name for the stream.
+/// One end of a stream: a host's process, and its ID for the stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct End {
     host: usize,
@@ -214,50 +216,50 @@ pub(crate) struct Fabric {
     pub(crate) began: Instant,
     pub(crate) rng: StdRng,
     pub(crate) links: Links,
-    /// The keys that seal the gossip of processes started from now on.
+    /// Gossip encryption keys for processes started from now on.
     pub(crate) keys: Option<Arc<Keyring>>,
-    /// Until when nodes with keys accept plaintext, milliseconds since 1970.
+    /// When nodes with keys stop accepting plaintext, in Unix milliseconds.
     pub(crate) plaintext_until: u64,
     /// All datagrams sent, while it is `Some`.
     pub(crate) recorded: Option<Vec<Recorded>>,
-    /// Kinds of datagrams that are lost, all of them.
+    /// Datagram kinds that are always dropped.
     pub(crate) mute: Vec<Kind>,
     /// All bytes written to streams, while it is `Some`.
     pub(crate) written: Option<Vec<(usize, Vec<u8>)>>,
-    /// Share of datagrams that are changed on their way, with a seal or checksum to match.
+    /// The fraction of datagrams that are corrupted in transit, with a valid tag or checksum.
     pub(crate) mutate: f64,
-    /// Only datagrams of this kind are; `None`: all.
+    /// Restricts corruption to this kind. `None` means all kinds.
     pub(crate) mutated: Option<Kind>,
-    /// The versions of hosts, in turn.
+    /// The versions assigned to hosts, in round-robin order.
     pub(crate) versions: &'static [NodeVersion],
     pub(crate) hosts: Vec<Host>,
     /// Bytes per second a process may send, for those started from now on.
     pub(crate) cap: u64,
     /// Hosts added from now on have a disk.
     pub(crate) keeps_disks: bool,
-    /// A limit that they share, and how often they report of it.
+    /// The limit that the nodes share, and their report interval.
     pub(crate) limit: Option<LimitPlan>,
     pub(crate) interval: Duration,
-    /// How long a secret of session tickets seals, in processes started from now on.
+    /// How long a ticket key is used for encryption, in processes started from now on.
     pub(crate) ticket_span: Duration,
-    /// Of processes started from now on.
+    /// The profile for processes started from now on.
     pub(crate) profile: Profile,
     /// Healthy nodes that were declared failed: (when, by which node, which node).
     pub(crate) false_downs: Vec<(Duration, String, String)>,
     /// Replies to the workers of a node, until the test takes them.
     pub(crate) answers: Vec<(usize, RequestId, OwnerReply)>,
-    /// What came of the calls of a node, until the test takes it.
+    /// The results of nodes' calls, until the test takes them.
     pub(crate) called: Vec<(usize, CallId, Vec<PeerAnswer>)>,
     /// Largest backlog of any machine.
     pub(crate) backlog: usize,
     at: HashMap<SocketAddr, usize>,
     events: BinaryHeap<Reverse<Event>>,
     seq: u64,
-    /// The other end of each end.
+    /// Maps each stream end to its opposite end.
     pipes: HashMap<End, End>,
-    /// Translators between ends of several versions, by the end of the caller.
+    /// Translators for streams between different versions, by the caller's end.
     translators: HashMap<End, StreamTranslator>,
-    /// When the last bytes to an end arrive: a stream keeps its order.
+    /// When the latest bytes to each end arrive, so that streams stay in order.
     flows_until: HashMap<End, Instant>,
     streams: u64,
     cuts: HashSet<(usize, usize)>,
@@ -266,7 +268,7 @@ pub(crate) struct Fabric {
 }
 
 impl Fabric {
-    /// Without hosts. The seed is `SIM_SEED` or `default_seed`, and is printed.
+    /// Creates a fabric without hosts. It prints its seed, which is `SIM_SEED` or `default_seed`.
     pub(crate) fn new(default_seed: u64, links: Links) -> Fabric {
         let seed = std::env::var("SIM_SEED").ok().and_then(|seed| seed.parse().ok());
         let seed = seed.unwrap_or(default_seed);
@@ -309,13 +311,13 @@ impl Fabric {
         }
     }
 
-    /// `nodes` hosts with the first as the others' seed, all started and of one view. Gossip is
-    /// sealed.
+    /// Starts `nodes` hosts, with the first as the seed, and waits for their views to converge.
+    /// Gossip is encrypted.
     pub(crate) fn cluster(default_seed: u64, links: Links, nodes: usize) -> Fabric {
         Fabric::cluster_of(Profile::Lan, default_seed, links, nodes)
     }
 
-    /// The same of another profile than the LAN's.
+    /// Like `cluster`, with the given profile.
     pub(crate) fn cluster_of(
         profile: Profile,
         default_seed: u64,
@@ -327,7 +329,7 @@ impl Fabric {
         fabric.grown(nodes)
     }
 
-    /// The same with plaintext gossip.
+    /// Like `cluster`, with plaintext gossip.
     pub(crate) fn plaintext(default_seed: u64, links: Links, nodes: usize) -> Fabric {
         let mut fabric = Fabric::new(default_seed, links);
         fabric.keys = None;
@@ -346,7 +348,7 @@ impl Fabric {
         self
     }
 
-    /// One more host, not started; its seed is the first.
+    /// Adds a host without starting it. The first host is its seed.
     pub(crate) fn host(&mut self) -> usize {
         let index = self.hosts.len();
         let source =
@@ -386,7 +388,7 @@ impl Fabric {
         index
     }
 
-    /// A process starts.
+    /// Starts a host's process.
     pub(crate) fn start(&mut self, index: usize) {
         let gone = self.now.duration_since(self.began).as_millis() as u64;
         let (fresh, boot) = (self.rng.next_u64() | 1, BootId::new(self.rng.next_u64()));
@@ -425,7 +427,7 @@ impl Fabric {
         self.start_as(index, setup);
     }
 
-    /// A process starts with a setup of its own.
+    /// Starts a host's process with a custom setup.
     pub(crate) fn start_as(&mut self, index: usize, setup: Setup) {
         let setup = Setup { keys: setup.keys.or_else(|| self.keys.clone()), ..setup };
         let host = &mut self.hosts[index];
@@ -468,7 +470,7 @@ impl Fabric {
         self.input(index, Input::Tick);
     }
 
-    /// A host's wall clock is set, to be off by so much; its process sees it a moment later.
+    /// Offsets a host's wall clock by `off_ms`. Its process notices shortly afterward.
     pub(crate) fn set_clock(&mut self, index: usize, off_ms: i64) {
         let host = &mut self.hosts[index];
         host.clock_off_ms = off_ms;
@@ -486,7 +488,7 @@ impl Fabric {
         host.wake = None;
     }
 
-    /// The process does not run for `stall`; its socket buffers on.
+    /// Freezes the process for `stall`. Its socket keeps buffering.
     pub(crate) fn stall(&mut self, index: usize, stall: Duration) {
         self.hosts[index].stalled = true;
         for other in 0..self.hosts.len() {
@@ -500,7 +502,7 @@ impl Fabric {
         self.cuts.insert((from, to));
     }
 
-    /// No datagram between the two sides.
+    /// Drops all datagrams between the two sides.
     pub(crate) fn split(&mut self, one: &[usize], other: &[usize]) {
         for &a in one {
             for &b in other {
@@ -510,7 +512,7 @@ impl Fabric {
         }
     }
 
-    /// All links work.
+    /// Restores all links. Failures detected shortly afterward do not count as false.
     pub(crate) fn heal(&mut self) {
         for (a, b) in std::mem::take(&mut self.cuts) {
             self.excuse(a, b, Duration::ZERO);
@@ -518,7 +520,7 @@ impl Fabric {
         }
     }
 
-    /// All links work, and what follows has no excuse in their having been cut.
+    /// Restores all links, without the grace period of `heal`.
     pub(crate) fn mend(&mut self) {
         self.cuts.clear();
     }
@@ -527,7 +529,7 @@ impl Fabric {
         self.excused_until.insert((who, whom), self.now + during + EXPLAINS);
     }
 
-    /// Gives an input to a node's machine, if its process lives.
+    /// Passes an input to a node's machine, if its process is running.
     pub(crate) fn input(&mut self, index: usize, input: Input<'_>) {
         let now = self.now;
         let Some(machine) = &mut self.hosts[index].machine else { return };
@@ -535,7 +537,7 @@ impl Fabric {
         self.after(index);
     }
 
-    /// Tells the machine of a node that its workers have something urgent, if they do.
+    /// Wakes a node's machine if its workers have something urgent.
     pub(crate) fn ring(&mut self, index: usize) {
         if self.hosts[index].urgent.swap(false, Ordering::Relaxed) && !self.hosts[index].stalled {
             self.input(index, Input::Urgent);
@@ -625,7 +627,7 @@ impl Fabric {
         }
     }
 
-    /// A stream from a process to the host at `to`: no loss, but nothing goes over a cut.
+    /// Opens a stream to the host at `to`. Streams are lossless, but do not cross a cut link.
     fn connect(&mut self, from: usize, stream: StreamId, to: SocketAddr) {
         let caller = End { host: from, boot: self.hosts[from].boot, stream };
         let listening = self.at.get(&to).copied().filter(|to| self.hosts[*to].machine.is_some());
@@ -663,7 +665,7 @@ impl Fabric {
         self.push_flow(from, to, what);
     }
 
-    /// The versions of sender and receiver, unless both are today's.
+    /// The versions of the sender and receiver, unless both are current.
     fn differing_versions(&self, from: usize, to: usize) -> Option<[NodeVersion; 2]> {
         let versions = [from, to].map(|host| self.hosts[host].version);
         (versions != [NodeVersion::Today; 2]).then_some(versions)
@@ -684,7 +686,7 @@ impl Fabric {
         }
         let stream = to.stream;
         if host.stalled {
-            // Its kernel takes it, and the process reads it later.
+            // The kernel buffers the data, and the process reads it later.
             let later = self.now + Duration::from_millis(50);
             self.flows_until.insert(to, later);
             self.push(later, 0, What::Flow { from, to, what: what.clone() });
@@ -708,7 +710,7 @@ impl Fabric {
         self.input(to.host, Input::Stream { stream, event });
     }
 
-    /// A stranger opens a stream to a host, and sends `bytes`.
+    /// Opens a stream to a host from a non-member, and sends `bytes`.
     pub(crate) fn call(&mut self, host: usize, bytes: &[u8]) -> StreamId {
         self.streams += 1;
         let stream = StreamId::In(self.streams);
@@ -718,7 +720,7 @@ impl Fabric {
         stream
     }
 
-    /// Changes some of the payload and seals it again, so that the change is not noticed.
+    /// Corrupts the payload and re-encrypts it, so that it still authenticates.
     fn corrupt(&mut self, from: usize, to: SocketAddr, bytes: &mut Vec<u8>) {
         let wanted = self.mutated;
         self.rewrite(from, to, bytes, |rng, kind, payload| {
@@ -740,7 +742,7 @@ impl Fabric {
         });
     }
 
-    /// Opens a datagram, and seals what `change` makes of its payload.
+    /// Decrypts a datagram, applies `change` to its payload, and re-encrypts it.
     fn rewrite(
         &mut self,
         from: usize,
@@ -765,7 +767,7 @@ impl Fabric {
             .map(|ring| Seal::new(ring.first(), &ring.first().root(), "sim", sender.actor))
             .filter(|_| head.key != PLAINTEXT);
         let mut payload = match &seal {
-            // Sealed for another boot of the address, or by other keys: it is lost anyway.
+            // It was encrypted for another boot or with other keys, so it will be dropped anyway.
             Some(seal) => match seal.open(&head, own, bytes) {
                 Some(payload) => payload,
                 None => return,
@@ -773,7 +775,7 @@ impl Fabric {
             None if head.key != PLAINTEXT => return,
             None => bytes[24..bytes.len() - 16].to_vec(),
         };
-        // A nonce that is sent back stays, so that the payload behind it is accepted.
+        // Preserve an echoed nonce, so that the payload after it is accepted.
         let answer = head.answers().then(|| u64::from_be_bytes(*payload.first_chunk().unwrap()));
         payload.drain(..if answer.is_some() { 8 } else { 0 });
         change(&mut self.rng, kind, &mut payload);
@@ -815,14 +817,14 @@ impl Fabric {
         }
     }
 
-    /// Lets `time` go by.
+    /// Advances the simulation by `time`.
     pub(crate) fn run(&mut self, time: Duration) {
         let until = self.now + time;
         while self.step(until) {}
         self.now = until;
     }
 
-    /// Runs until `holds`, looked at every 10 ms; how long that took.
+    /// Runs until `holds` is true, checking every 10 ms. Returns the time taken.
     pub(crate) fn until(
         &mut self,
         what: &str,
@@ -890,7 +892,7 @@ impl Fabric {
         }
         let host = &mut self.hosts[index];
         if host.stalled && host.machine.is_some() {
-            // A socket's buffer is not endless.
+            // Socket buffers are bounded.
             if host.waiting.len() < 1000 {
                 host.waiting.push_back((source, bytes));
             }
@@ -899,22 +901,22 @@ impl Fabric {
         self.input(index, Input::Datagram { from: source, bytes: &bytes });
     }
 
-    /// The living machine of a host.
+    /// The machine of a running host.
     pub(crate) fn machine(&self, index: usize) -> &GossipMachine {
         self.hosts[index].machine.as_ref().expect("its process lives")
     }
 
-    /// Hosts whose process lives.
+    /// Hosts whose process is running.
     pub(crate) fn living(&self) -> Vec<usize> {
         (0..self.hosts.len()).filter(|index| self.hosts[*index].machine.is_some()).collect()
     }
 
-    /// The generations of all living nodes.
+    /// The generations of all running nodes.
     pub(crate) fn generations(&self) -> Vec<u64> {
         self.living().iter().map(|i| self.machine(*i).identity().generation).collect()
     }
 
-    /// The state of `whom`, by its name, in the view of `who`: one entry, or none.
+    /// The state of `whom` in the view of `who`, looked up by name. There is at most one entry.
     pub(crate) fn state(&self, who: usize, whom: usize) -> Option<MemberState> {
         let name = self.hosts[whom].name.as_str();
         let members = self.machine(who).members();
@@ -924,8 +926,8 @@ impl Fabric {
         state
     }
 
-    /// Whether every living node sees all living nodes, by name and this boot, and knows how many
-    /// share.
+    /// Whether every running node sees the current boot of all running nodes, and has the right
+    /// count of nodes that share limits.
     pub(crate) fn one_view(&self) -> bool {
         let living = self.living();
         let boots: HashSet<(&str, u64)> = living

@@ -1,5 +1,5 @@
-//! Caps over the cluster while nodes die, stand still and return. Clients connect all the time and
-//! are far below their caps: none is refused. Where a cap is reached, it holds.
+//! Cluster-wide caps while nodes die, freeze and return. Clients that are far below their caps are
+//! never rejected, and a cap that is reached is still enforced.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -18,19 +18,19 @@ use crate::fabric::{BAD, Disk, Fabric, LAN, Links};
 
 const SECOND: Duration = Duration::from_secs(1);
 const MS: Duration = Duration::from_millis(1);
-/// Clients that connect all the time, so that each node owns some, is the backup of some, and
-/// neither of others.
+/// The number of regular clients. It is chosen so that each node owns some, backs up some, and has
+/// no role for others.
 const REGULARS: u64 = 6;
 
 /// Clients at a cluster's nodes. Connections to a stalled node wait in its kernel.
 struct Crowd {
     fabric: Fabric,
     cap: u32,
-    /// Connects to a node in a millisecond, on average, and in bursts of up to eight.
+    /// Average connections per node and millisecond, in bursts of up to eight.
     rate: f64,
-    /// What a connection lasts at most.
+    /// Maximum connection lifetime.
     stay: Duration,
-    /// A key as rules and backends have it.
+    /// A single shared key, as used for rules and backends.
     total: Vec<Option<Arc<SharedCap>>>,
     urgent: Vec<Arc<AtomicBool>>,
     frozen_until: Vec<Instant>,
@@ -44,11 +44,11 @@ struct Crowd {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Counts {
-    /// Permits of [`TOTAL`] that all living nodes held at once.
+    /// Peak number of [`TOTAL`] permits held concurrently by all running nodes.
     held: u32,
     admitted: u32,
     refused: u32,
-    /// Admitted by a node alone.
+    /// Admitted without the owner's confirmation.
     unconfirmed: u32,
     /// Waited for another node's reply for more than 20 ms.
     late: u32,
@@ -74,7 +74,7 @@ impl Crowd {
     fn new(seed: u64, links: Links, nodes: usize, cap: u32) -> Crowd {
         let mut fabric = Fabric::cluster(seed, links, nodes);
         for host in 0..nodes {
-            // A node that returns is the same one, under another boot.
+            // A restarted node keeps its ID, and gets a new boot ID.
             let node = fabric.machine(host).identity().actor.node.0;
             fabric.hosts[host].disk = Some(Disk { node, ..Disk::default() });
         }
@@ -100,7 +100,7 @@ impl Crowd {
         crowd
     }
 
-    /// `host` begins to serve.
+    /// Makes `host` start serving.
     fn open(&mut self, host: usize) {
         let permits = &self.fabric.hosts[host].permits;
         self.total[host] = Some(permits.shared_cap(TOTAL, self.cap));
@@ -149,7 +149,7 @@ impl Crowd {
         }
     }
 
-    /// Connects to `host`: regular clients in bursts, and one that was never there.
+    /// Opens connections to `host`: bursts from regular clients, and one from a new client.
     fn come(&mut self, host: usize) {
         if self.fabric.rng.random_bool(self.rate / 5.0) {
             let regular = self.fabric.rng.random_range(0..REGULARS);
@@ -167,7 +167,7 @@ impl Crowd {
         }
     }
 
-    /// As a rule with both caps does: the client's first.
+    /// Acquires the client's permit first, like a rule with both caps.
     fn enter(&mut self, host: usize, key: CapKey, since: Instant, requests: u32) {
         let permits = &self.fabric.hosts[host].permits;
         let mut missing = None;
@@ -248,8 +248,8 @@ impl Crowd {
     }
 }
 
-/// One fault after the other on any node, as long as each may last and a moment after it; what
-/// happened during them, and after them.
+/// Injects one failure after another on random nodes. Returns the counts during the failures,
+/// including a short time after each, and the counts after them.
 fn faults(crowd: &mut Crowd, rounds: u32) -> [Counts; 2] {
     let mut both = [Counts::default(); 2];
     for round in 0..rounds {
@@ -283,7 +283,7 @@ fn nobody_far_below_a_cap_is_refused_whoever_dies_stands_still_or_returns() {
         let mut crowd = Crowd::new(seed, links, nodes, 8000);
         let [during, then] = faults(&mut crowd, 12);
         assert_eq!((during.refused, then.refused), (0, 0), "{nodes} nodes");
-        // Most find a permit at hand, whoever lends.
+        // Most connections find a spare permit, whichever node is lending.
         assert!(during.admitted > 10_000 && during.late * 10 < during.admitted, "{during:?}");
     }
 }
@@ -307,8 +307,8 @@ fn nobody_far_below_a_cap_is_refused_when_an_owner_and_its_backup_die_together()
 
 #[test]
 fn a_cap_that_is_reached_holds_while_nodes_die_and_stand_still() {
-    // With the last ones an owner stands still in the moment in which it lends to itself, and one
-    // returns while others use what its backup lent.
+    // The later seeds cover an owner that freezes while lending to itself, and an owner that
+    // returns while others use permits from its backup.
     for seed in [93, 104, 140] {
         reach_the_cap(Crowd::new(seed, LAN, 3, 12));
     }
@@ -320,7 +320,8 @@ fn reach_the_cap(mut crowd: Crowd) {
             true => crowd.kill(host),
             false => crowd.freeze(host, SECOND),
         }
-        // It may have had all permits: they are lent again when its death is known, and `HOLD` is over.
+        // The node may have held all permits. They are lent again once its death is detected and
+        // `HOLD` has elapsed.
         crowd.run(SECOND * if kill { 10 } else { 3 });
         let counts = crowd.counts();
         println!("{} {host}: {counts:?}", if kill { "killed" } else { "froze" });

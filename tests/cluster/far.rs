@@ -1,4 +1,4 @@
-//! Sites apart: 50 ms one way, 2 % of datagrams lost, and the profile for it.
+//! Distant sites with the WAN profile: 50 ms one way and 2% loss.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ fn cluster(seed: u64, nodes: usize) -> Fabric {
     Fabric::cluster_of(Profile::Wan, seed, FAR, nodes)
 }
 
-/// Nobody is declared dead, nor had to refute its death.
+/// Asserts that no node is declared dead or has to refute its death.
 fn calm_for(nodes: usize, time: Duration) {
     let mut fabric = cluster(61, nodes);
     let before = fabric.generations();
@@ -96,7 +96,7 @@ fn a_route_that_fails_for_five_seconds_costs_nobody_membership() {
         fabric.run(Duration::from_millis(20_000 + 613 * round));
         fabric.split(&[0, 1], &[2]);
         fabric.run(5 * SECOND);
-        // Not `heal`, which would excuse what is seen afterwards.
+        // Avoid `heal`, whose grace period would hide false failures.
         fabric.mend();
         for who in 0..3 {
             assert_ne!(
@@ -136,7 +136,7 @@ fn nodes_of_both_profiles_live_together_on_a_quiet_network() {
     fabric.until("one view", 5 * SECOND, Fabric::one_view);
     fabric.run(600 * SECOND);
     assert!(fabric.false_downs.is_empty() && fabric.one_view(), "{}", fabric.describe_views());
-    // The quick ones accuse sooner, and their word goes for all.
+    // Nodes with the faster profile detect the failure first, and the others accept their verdict.
     fabric.kill(3);
     let took = fabric.until("its death is known to all", 30 * SECOND, |fabric| {
         fabric.living().iter().all(|who| fabric.state(*who, 3) == Some(Failed))

@@ -1,4 +1,4 @@
-//! Verdicts on backends in virtual time.
+//! Backend health verdicts in virtual time.
 
 use std::time::Duration;
 
@@ -42,7 +42,7 @@ fn a_verdict_is_known_at_once_and_ends_with_its_observer() {
     set_verdict(&fabric, 0, 80, Down);
     fabric.run(SECOND / 4);
     assert_eq!(votes(&fabric, 2, &backend(80)), named(&[("n0", Down), ("n1", Up)]));
-    // Unchanged opinions live on by their beats.
+    // Heartbeats keep unchanged verdicts alive.
     fabric.run(60 * SECOND);
     assert_eq!(votes(&fabric, 2, &backend(80)), named(&[("n0", Down), ("n1", Up)]));
     fabric.hosts[1].verdicts.forget(&backend(80));
@@ -64,7 +64,7 @@ fn hundreds_of_verdicts_arrive_complete_although_datagrams_are_lost() {
         let verdict = if number % 7 == 0 { Down } else { Up };
         assert_eq!(votes(&fabric, 2, &backend(number)), named(&[("n0", verdict)]), "{number}");
     }
-    // Who joins later is told as well.
+    // A node that joins later receives the verdict too.
     let late = fabric.host();
     fabric.start(late);
     fabric.run(10 * SECOND);
@@ -84,7 +84,7 @@ fn a_node_that_alone_sees_its_backends_down_is_impaired_and_silent() {
         set_verdict(&fabric, 0, number, Down);
     }
     fabric.run(SECOND);
-    // It may be the first to know.
+    // The node may simply be the first to notice a real failure.
     assert!(!fabric.machine(0).impaired());
     assert_eq!(votes(&fabric, 1, &backend(80))[0], ("n0".to_owned(), Down));
     fabric.run(3 * SECOND);

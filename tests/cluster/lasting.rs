@@ -1,5 +1,5 @@
-//! Limits that refill in hours, in virtual time: what was used stays used over rests, restarts and
-//! deaths of nodes, and is counted once.
+//! Limits that take hours to refill, in virtual time. Usage is preserved across idle periods,
+//! restarts and node failures, and is counted once.
 
 use std::time::Duration;
 
@@ -12,13 +12,13 @@ use crate::world::{World, plan};
 const SECOND: Duration = Duration::from_secs(1);
 const DAY: f64 = 86_400.0;
 
-/// `limit` a day.
+/// A limit of `limit` per day.
 fn daily(limit: u32) -> LimitPlan {
     plan(f64::from(limit) / DAY, f64::from(limit))
 }
 
 impl World {
-    /// One client comes `times` times to a node, one after the other; how often it was let in.
+    /// Connects one client to a node `times` times in sequence, and returns the admissions.
     fn come(&mut self, node: usize, times: usize) -> usize {
         self.counts();
         for _ in 0..times {
@@ -29,7 +29,7 @@ impl World {
         self.counts().admitted as usize
     }
 
-    /// SIGTERM, and a new process soon after.
+    /// Simulates SIGTERM, and starts a new process soon after.
     fn restart(&mut self, node: usize) {
         self.fabric.input(node, Input::Leaving);
         self.run(SECOND / 2, &[]);
@@ -47,7 +47,7 @@ impl World {
 }
 
 fn world(seed: u64, nodes: usize, plan: &LimitPlan) -> World {
-    // They keep their ids over restarts.
+    // Nodes keep their IDs across restarts.
     World::new(seed, LAN, nodes, plan, |fabric| fabric.keeps_disks = true)
 }
 
@@ -60,7 +60,7 @@ fn what_was_used_before_a_rest_is_counted_once() {
         world.run(180 * SECOND, &[]);
         assert_eq!(world.come(0, 3), 3, "{consistency:?}: the same node");
         world.run(180 * SECOND, &[]);
-        // An optimistic node finds out what the others know when it tells of the first.
+        // An optimistic node learns the cluster's level only after reporting its first admission.
         let most = if consistency == Consistency::Auto { 2 } else { 3 };
         assert!((2..=most).contains(&world.come(1, 9)), "{consistency:?}: another node");
         world.run(180 * SECOND, &[]);
@@ -101,7 +101,7 @@ fn a_client_that_connects_all_the_time_gets_no_more_over_a_rolling_restart() {
             world.fabric.kill(node);
             all(&mut world);
             world.fabric.start(node);
-            // Nobody is sent to a node that is not ready.
+            // Clients are sent only to nodes that are ready.
             world.fabric.until("it is let in", 10 * SECOND, Fabric::one_view);
             (0..20).for_each(|_| all(&mut world));
         }
@@ -116,7 +116,7 @@ fn a_death_loses_nothing_that_the_backup_holds() {
         let mut world = world(64, nodes, &daily(10));
         assert_eq!((world.come(0, 3), world.come(1, 3)), (3, 3));
         for _ in 0..nodes {
-            // The owner dies, then whoever took its place.
+            // The owner dies, and then each successor in turn.
             let owner = world.owner();
             world.back(owner);
             world.run(2 * SECOND, &[]);
@@ -128,7 +128,7 @@ fn a_death_loses_nothing_that_the_backup_holds() {
 
 #[test]
 fn of_many_at_once_as_many_are_let_in_as_there_are_tokens() {
-    // Answers overtake each other, and what the owner tells unasked.
+    // Jitter reorders responses and the owner's unsolicited levels.
     let links = Links { jitter: Duration::from_millis(4), ..LAN };
     for nodes in [2, 3, 5] {
         for seed in 70..76 {

@@ -1,5 +1,5 @@
-//! The load view, in virtual time: the real selectors choose by the real gauges, which the real
-//! machines tell each other; only clients and backends are made up.
+//! Cluster-wide backend load in virtual time. Selectors, gauges and gossip machines are real, and
+//! clients and backends are simulated.
 //!
 //! `cargo test --test cluster -- --ignored --nocapture what_the_load_view_gains` prints the table
 //! of `docs/internals/cluster.md`.
@@ -21,16 +21,16 @@ use crate::fabric::{BAD, Fabric, LAN, Links};
 const SECOND: Duration = Duration::from_secs(1);
 const STEP: Duration = Duration::from_millis(1);
 
-/// What choices look at.
+/// The load that a selector sees.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum See {
     /// This node's connections alone.
     Node,
-    /// The cluster's, as the product does.
+    /// The cluster's connections, as in production.
     Cluster,
-    /// Own and the peers' last word added, to show what herding does.
+    /// This node's count plus the peers' last reports, to demonstrate herding.
     Naive,
-    /// What all have in truth, at once: no cluster can do better.
+    /// The true load without delay, which is the best possible case.
     Truth,
 }
 
@@ -59,18 +59,18 @@ impl Loads for Seen<'_> {
     }
 }
 
-/// How clients come and backends work.
+/// Client arrivals and backend speeds.
 #[derive(Clone, Copy, Debug)]
 struct Traffic {
     policy: Policy,
-    /// Connections a second, of all nodes together.
+    /// Connections per second across all nodes.
     rate: f64,
-    /// Share of them that comes to one node; the others have the same share each.
+    /// The fraction that goes to the busy node. The other nodes share the rest equally.
     most: f64,
-    /// After this another node is the one.
+    /// How often the busy node changes.
     moves: Option<Duration>,
-    /// Mean seconds that a connection to the fastest backend lives; the slowest takes four times
-    /// that.
+    /// Mean connection lifetime at the fastest backend, in seconds. The slowest takes four times as
+    /// long.
     life: f64,
     backends: usize,
 }
@@ -155,13 +155,13 @@ impl World {
         let seen = Seen { all: &self.gauges, node, see: self.see };
         let backend = self.selector.candidates(turn, &seen).next().unwrap();
         self.gauges[node][backend].own.fetch_add(1, Relaxed);
-        // From once to four times the fastest one's.
+        // Lifetimes range from 1 to 4 times that of the fastest backend.
         let slowness = 1.0 + 3.0 * backend as f64 / (self.traffic.backends - 1) as f64;
         let life = -self.rng.random::<f64>().max(1e-12).ln() * self.traffic.life * slowness;
         self.ends.push(Reverse((self.fabric.now + SECOND.mul_f64(life), node, backend)));
     }
 
-    /// Connections that each backend has in truth.
+    /// The actual number of connections at each backend.
     fn truth(&self) -> Vec<f64> {
         let of = |backend: usize| -> u32 { self.gauges.iter().map(|own| own[backend].own()).sum() };
         (0..self.traffic.backends).map(|backend| f64::from(of(backend))).collect()
@@ -189,8 +189,8 @@ fn spread(nodes: usize, links: Links, traffic: Traffic, see: See) -> f64 {
     world.spread(60 * SECOND)
 }
 
-/// Nine tenths of the clients come to one node, every three seconds to another; backends of
-/// different speed.
+/// Sends 90% of the clients to one node, which changes every three seconds. Backends differ in
+/// speed.
 const SKEWED: Traffic = Traffic {
     policy: Policy::LeastConnections,
     rate: 100.0,
@@ -254,7 +254,8 @@ fn two_random_choices_gain_as_well() {
 
 #[test]
 fn many_equal_nodes_do_not_herd() {
-    // So much comes between two words that whoever is idle in all eyes would be flooded.
+    // So many connections arrive between reports that a backend which looks idle to all nodes would
+    // be flooded.
     let traffic = Traffic { most: 0.1, moves: None, rate: 1000.0, ..SKEWED };
     let own = spread(10, LAN, traffic, See::Node);
     let cluster = spread(10, LAN, traffic, See::Cluster);
@@ -275,7 +276,7 @@ fn loads_cost_nothing_when_nothing_moves_and_little_when_much_does() {
         let mut world = World::new(72, LAN, nodes, traffic, See::Cluster);
         world.fabric.run(10 * SECOND);
         assert_eq!(load_bytes(&world), 0, "idle");
-        // Nobody comes any more, and nobody goes: a thousand connections at rest.
+        // Hold 1,000 idle connections, with none opening or closing.
         world.next = world.fabric.now;
         world.run(SECOND, |_| {});
         world.next = world.fabric.now + 3600 * SECOND;
@@ -315,7 +316,7 @@ fn the_view_follows_the_truth_and_forgets_the_dead() {
     for node in 0..4 {
         assert_eq!(seen(&world, node), left, "node {node}");
     }
-    // Cut off, what the others have is not known any more; the own count stays.
+    // An isolated node drops its peers' load, and keeps its own count.
     world.fabric.split(&[0], &[1, 2, 3]);
     world.run(30 * SECOND, |_| {});
     assert!(world.gauges[0].iter().all(|gauge| gauge.load() == gauge.own()));

@@ -33,7 +33,7 @@ pub(crate) fn plan(name: &str, bind: &str, peers: &[Endpoint]) -> ClusterPlan {
     }
 }
 
-/// A name server that nobody runs: only addresses and /etc/hosts resolve.
+/// A resolver whose name server is not running, so only addresses and `/etc/hosts` resolve.
 pub(crate) fn no_dns() -> Resolver {
     Resolver::with_nameserver("127.0.0.1:1".parse().unwrap())
 }
@@ -56,11 +56,10 @@ pub(crate) fn start(plan: ClusterPlan, resolver: Resolver) -> Node {
     Node { cluster, fake_limiter, verdicts, loads, digest, tickets }
 }
 
-/// How long anything may take on a machine that is busy with other things; what it should take is
-/// measured in virtual time.
+/// A generous timeout for busy hosts. Actual timing is tested in virtual time.
 const SOON: Duration = Duration::from_secs(30);
 
-/// Waits until `holds`; how long that took.
+/// Waits until `holds` is true, and returns the time taken.
 pub(crate) fn eventually(what: &str, mut holds: impl FnMut() -> bool) -> Duration {
     let began = Instant::now();
     while !holds() {
@@ -114,7 +113,7 @@ fn three_nodes_find_each_other_and_share_counters_verdicts_and_digests() {
     nodes[0].fake_limiter.spend(1, 1000);
     nodes[1].fake_limiter.spend(1, 500);
     eventually("counters are shared", || {
-        // Each hears of the whole when it reports: whoever was first does so again.
+        // A node learns the total when it reports, so the first reporter must report again.
         nodes[..2].iter().for_each(|node| node.fake_limiter.spend(1, 0));
         nodes[..2].iter().all(|node| node.fake_limiter.spent(1) == 1500)
     });
@@ -209,7 +208,7 @@ fn a_node_that_returns_elsewhere_replaces_its_old_entry() {
     eventually("n3 is there", || {
         nodes.iter().all(|node| states(node) == alive(&["n1", "n2", "n3"]))
     });
-    // And it stays one row while the old address is found dead.
+    // The node keeps a single row while its old address is detected as dead.
     let until = Instant::now() + Duration::from_secs(5);
     while Instant::now() < until {
         for node in &nodes {
@@ -277,7 +276,7 @@ fn callers_that_are_silent_or_mad_keep_no_peer_from_push_pull() {
     assert!(matches!(mad.read(&mut byte), Ok(0) | Err(_)), "it is hung up on");
     eventually("it is counted", || dropped("bad_version") >= 1);
 
-    // They say nothing and never close, and there are more of them all the time.
+    // Keep opening connections that send nothing and never close.
     let ended = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {

@@ -1,4 +1,4 @@
-//! Whatever comes in: it is counted, it changes nothing, and nothing panics.
+//! Malformed input is counted, changes no state, and never causes a panic.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -109,8 +109,8 @@ fn a_forged_join_does_not_get_in() {
     let mut fabric = Fabric::plaintext(42, LAN, 3);
     let outside = fabric.host();
     fabric.start(outside);
-    // What the newcomer sends first, replayed from elsewhere while it is cut off: the challenge
-    // goes to the address that it claims, so nobody is let in.
+    // Replay the new node's first datagram from another address while it is cut off. The challenge
+    // goes to the claimed address, so no node is admitted.
     for host in 0..3 {
         fabric.cut(host, outside);
     }
@@ -240,7 +240,8 @@ proptest! {
             fabric.start(host);
         }
         fabric.run(5 * SECOND);
-        // Forgeries with a good checksum may leave false names behind, but no growing pile.
+        // Forged datagrams with a valid checksum may leave false members, but their number is
+        // bounded.
         prop_assert!(fabric.backlog < 2000, "a backlog of {}", fabric.backlog);
         for host in 0..3 {
             prop_assert!(fabric.machine(host).members().len() < 200);

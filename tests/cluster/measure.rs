@@ -13,7 +13,7 @@ use tidegate::health::Verdict;
 use crate::fabric::{BAD, FAR, Fabric, LAN, Links};
 use crate::support::check_result;
 
-/// Sites apart, without loss.
+/// Distant sites without loss.
 const QUIET: Links = Links { loss: 0.0, twice: 0.0, ..FAR };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -39,8 +39,8 @@ fn deaths(profile: Profile, nodes: usize, links: Links, kills: usize) -> Vec<Dur
     took
 }
 
-/// Bytes a second and node, with three backends checked, to each of which every node holds
-/// connections at rest.
+/// Idle gossip traffic in bytes per node and second. Every node checks three backends and holds
+/// idle connections to each.
 fn idle(profile: Profile, nodes: usize, links: Links) -> f64 {
     let mut fabric = Fabric::cluster_of(profile, 52, links, nodes);
     let mut gauges = Vec::new();
@@ -63,7 +63,7 @@ fn idle(profile: Profile, nodes: usize, links: Links) -> f64 {
     (sent(&fabric) - before) as f64 / 120.0 / nodes as f64
 }
 
-/// From an event at one node until 99 % of the nodes know it.
+/// The time from an event on one node until 99% of the nodes know of it.
 fn spread(profile: Profile, nodes: usize, links: Links, events: usize) -> Vec<Duration> {
     let mut fabric = Fabric::cluster_of(profile, 53, links, nodes);
     let enough = (nodes as f64 * 0.99).ceil() as usize;

@@ -1,4 +1,4 @@
-//! Membership in virtual time: who is seen, how fast a death is found, and that nobody healthy is
+//! Membership in virtual time: member views, failure detection time, and that no healthy node is
 //! ever declared dead.
 
 use std::time::Duration;
@@ -44,9 +44,9 @@ fn nobody_healthy_is_declared_dead_at_five_percent_loss() {
         let before = fabric.generations();
         fabric.run(minutes * 60 * SECOND);
         assert!(fabric.false_downs.is_empty(), "{nodes} nodes: {:?}", fabric.false_downs);
-        // A healthy node that is told to be dead takes a new generation: none did.
+        // A healthy node that is declared dead takes a new generation, so none may have changed.
         assert_eq!(fabric.generations(), before, "{nodes} nodes");
-        // A suspicion may be under way at this very moment; it is refuted.
+        // A suspicion may be pending, and will be refuted.
         fabric.until("one view", 5 * SECOND, Fabric::one_view);
         assert!(fabric.backlog < 40 * nodes + 100, "a backlog of {}", fabric.backlog);
     }
@@ -87,7 +87,7 @@ fn a_node_that_restarts_at_once_takes_its_place_within_two_seconds() {
         fabric.until("it is back", 2 * SECOND, Fabric::one_view);
         fabric.run(SECOND);
     }
-    // The seed itself as well: it finds the others through their own announces.
+    // Restart the seed too. It finds the other nodes through their announcements.
     fabric.kill(0);
     fabric.run(Duration::from_millis(50));
     fabric.start(0);
@@ -129,7 +129,7 @@ fn two_nodes_that_were_cut_off_find_each_other_again_at_once() {
     println!("two nodes healed after {took:?}");
 }
 
-/// What everybody alive says of a node that is gone.
+/// The state of a departed node in each running node's view.
 fn said_of(fabric: &Fabric, gone: usize) -> Vec<Option<MemberState>> {
     fabric.living().iter().map(|who| fabric.state(*who, gone)).collect()
 }
@@ -145,7 +145,7 @@ fn restart(fabric: &mut Fabric, node: usize) {
 fn a_node_that_failed_is_known_to_have_failed_when_all_others_have_restarted() {
     for (nodes, keeps_disks) in [(3, false), (3, true), (5, false), (2, true)] {
         let mut fabric = Fabric::new(31, LAN);
-        // Released versions tell nobody of it.
+        // Released versions do not propagate this state.
         fabric.versions = &[NodeVersion::Today];
         fabric.keeps_disks = keeps_disks;
         let mut fabric = fabric.grown(nodes);
@@ -157,7 +157,7 @@ fn a_node_that_failed_is_known_to_have_failed_when_all_others_have_restarted() {
             restart(&mut fabric, node);
             fabric.until("it is told of it", 5 * SECOND, failed);
         }
-        // Its time goes on: it is forgotten three days after it failed.
+        // The timer keeps running: the node is forgotten three days after it failed.
         let now = fabric.now;
         for who in 0..dead {
             let members = fabric.machine(who).members();
@@ -191,9 +191,9 @@ fn a_node_that_came_back_and_left_has_not_failed_for_one_that_was_away() {
     fabric.until("it hears of that", 10 * SECOND, |f| f.one_view() && said_of(f, 3) == [None; 3]);
 }
 
-/// A node that is cut off for a moment suspects the others, is itself declared dead, and takes a
-/// new generation when it hears of it: foca then forgets when its suspects' time is over. One
-/// stayed suspected for ever when nobody told it to refute.
+/// A briefly isolated node suspects its peers, is itself declared dead, and takes a new generation.
+/// That makes foca forget its suspicion timers, so a peer that is never told to refute could stay
+/// suspected forever.
 #[test]
 fn a_cut_of_any_length_leaves_no_lasting_suspicion() {
     for step in 0..60 {
@@ -288,7 +288,7 @@ fn a_node_that_leaves_is_left_and_never_failed() {
         fabric.input(3, Input::Leaving);
         fabric.run(SECOND);
         assert!((0..10).all(|who| fabric.state(who, 3) == Some(Alive)));
-        // Its share is no longer counted on, although it still serves.
+        // The node no longer counts toward shared limits, although it still serves.
         assert!([0, 1, 2, 4].iter().all(|who| fabric.hosts[*who].fake_limiter.nodes() == 9));
         fabric.input(3, Input::Leave);
         fabric.run(SECOND);
@@ -347,7 +347,7 @@ fn two_nodes_of_one_name_are_both_shown_and_counted() {
     }
 }
 
-/// Machines of one image are called the same.
+/// Hosts cloned from one image have the same name.
 #[test]
 fn a_failed_node_stays_in_sight_although_others_have_its_name() {
     let mut fabric = Fabric::new(18, LAN);
@@ -369,7 +369,7 @@ fn a_failed_node_stays_in_sight_although_others_have_its_name() {
         assert!(states(&fabric, who).contains(&(fabric.hosts[3].source, Failed)));
         assert_eq!(states(&fabric, who).len(), 4);
     }
-    // Back, it takes its own place and nobody else's.
+    // The restarted node replaces only its own entry.
     fabric.start(3);
     fabric.run(20 * SECOND);
     for who in 0..4 {
@@ -395,7 +395,7 @@ fn a_node_that_left_is_replaced_by_another_of_its_name_at_once() {
     }
 }
 
-/// The only seed of all is dead, and the node that comes back knows no other.
+/// The cluster's only seed is dead, and the restarted node knows no other peer.
 #[test]
 fn a_node_that_was_restarted_is_found_without_its_seed() {
     let mut fabric = Fabric::cluster(22, LAN, 3);
@@ -409,7 +409,7 @@ fn a_node_that_was_restarted_is_found_without_its_seed() {
     fabric.until("the two are together", 5 * SECOND, Fabric::one_view);
 }
 
-/// What was said of former selves, with incarnations that had grown, must not outdo the new ones.
+/// Stale gossip about previous boots, with higher incarnations, must not override the new boots.
 #[test]
 fn a_cluster_whose_nodes_all_restart_at_once_is_whole_again() {
     for (seed, nodes) in [(20, 3), (21, 10)] {
@@ -455,8 +455,8 @@ fn a_node_that_moved_has_one_row() {
     assert!(fabric.one_view());
 }
 
-/// What a node sends is lost for a while, and it hears everybody: the others declare it dead, it
-/// takes new generations, and some suspicion always begins under one and ends under the next.
+/// A node's outgoing datagrams are lost for a while, but it still receives. Its peers declare it
+/// dead and it takes new generations, so some suspicion always spans two generations.
 #[test]
 fn a_link_that_worked_one_way_leaves_no_lasting_suspicion() {
     for (nodes, step) in [(2, 1), (3, 1), (10, 6)] {

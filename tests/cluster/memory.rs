@@ -1,5 +1,5 @@
-//! What a node remembers: its id, the generations it used and the peers it knew, in virtual time
-//! and on a real disk.
+//! A node's persistent state (its ID, used generations and known peers), in virtual time and on a
+//! real disk.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ fn a_clock_set_back_a_day_lowers_no_generation() {
     fabric.kill(late);
     fabric.hosts[late].clock_off_ms = -DAY_MS;
     fabric.start(late);
-    // Not by one round trip after another: it begins above all that it used.
+    // The node starts above all its earlier generations, without needing any round trips.
     let after = fabric.machine(late).identity();
     assert_eq!(after.generation, before.generation + 1);
     assert_eq!(after.actor.node, before.actor.node);
@@ -45,7 +45,7 @@ fn a_clock_that_was_years_ahead_once_does_not_keep_a_node_out() {
     fabric.until("it is let in", 2 * SECOND, Fabric::one_view);
 }
 
-/// Peers believe no generation from more than a day ahead.
+/// Peers reject a generation that is more than a day in the future.
 #[test]
 fn a_node_whose_clock_was_days_off_joins_once_it_is_right() {
     for (seed, off, others) in
@@ -59,9 +59,9 @@ fn a_node_whose_clock_was_days_off_joins_once_it_is_right() {
         assert_eq!(fabric.machine(late).members().len(), 1, "{}", fabric.describe_views());
         let fault = fabric.machine(late).fault().unwrap_or_default().to_owned();
         assert!(fault.contains("clock"), "{off}: {fault}");
-        // It does not come and go all the time meanwhile.
+        // The node's membership does not flap meanwhile.
         assert_eq!(fabric.machine(0).alive(), others, "{}", fabric.describe_views());
-        // Who is there alone says it as well: it may be the one that is wrong.
+        // A lone peer reports the clock error too, because its own clock may be the wrong one.
         let why = fabric.machine(0).fault().unwrap_or_default();
         assert_eq!(why.contains("clock"), others == 1, "{off}: {why}");
 
@@ -74,8 +74,7 @@ fn a_node_whose_clock_was_days_off_joins_once_it_is_right() {
     }
 }
 
-/// A clock that goes wrong while a node runs is no reason to leave it, nor is it one to refuse who
-/// comes then.
+/// A clock that goes wrong at run time must neither remove the node nor make it reject new members.
 #[test]
 fn a_member_stays_one_whatever_its_clock_is_set_to() {
     for off in [-3 * DAY_MS, 3 * DAY_MS] {
@@ -89,7 +88,7 @@ fn a_member_stays_one_whatever_its_clock_is_set_to() {
         fabric.until("who started again is seen by all", 5 * SECOND, Fabric::one_view);
         fabric.run(10 * SECOND);
         assert!(fabric.one_view() && fabric.false_downs.is_empty(), "{}", fabric.describe_views());
-        // Cut off for a while, it comes back as well.
+        // The node also rejoins after a partition.
         fabric.split(&[1], &[0, 2]);
         fabric.run(20 * SECOND);
         fabric.heal();
@@ -97,8 +96,8 @@ fn a_member_stays_one_whatever_its_clock_is_set_to() {
     }
 }
 
-/// It was let in by nodes that have run for long, and then one of them starts again: what the
-/// others say of that one must not make it deaf to them.
+/// Long-running nodes admit the member, and then one of them restarts. Gossip about the restarted
+/// node must not make the member reject its peers.
 #[test]
 fn a_member_whose_clock_is_days_behind_still_accepts_the_others() {
     let mut fabric = Fabric::new(33, LAN);
@@ -136,7 +135,7 @@ fn a_node_whose_seeds_are_gone_finds_its_last_known_peers() {
     fabric.kill(0);
     fabric.kill(late);
     fabric.run(10 * SECOND);
-    // At another address, where nobody looks for it; its seed is gone for good.
+    // Restart at a new address that no peer knows, with a seed that is permanently gone.
     let (with, without) = (fabric.host(), fabric.host());
     fabric.hosts[with].disk = disk;
     fabric.start(with);
@@ -183,7 +182,7 @@ fn on_a_real_disk_a_node_keeps_its_id_and_comes_home_without_a_seed() {
     eventually("both are there", || states(&node).len() == 2);
     let before = node.cluster.members()[0].clone();
 
-    // A second process on the same directory is refused.
+    // A second process on the same directory is rejected.
     let windows = ClusterDeps::empty(tidegate::base::publish_and_view(String::new()).1, no_dns());
     let second = Cluster::start(with_state(&seed), windows).err();
     let error = second.as_ref().map(ToString::to_string).unwrap_or_default();

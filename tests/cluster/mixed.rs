@@ -1,5 +1,5 @@
-//! Clusters of several versions, as there are in every upgrade: what c80ac89 sends and understands,
-//! what today's code does, and what a later one may. Everything reaches everybody, both ways.
+//! Mixed-version clusters, as during an upgrade: commit c80ac89, the current code, and a simulated
+//! future version. All state must propagate in both directions.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use crate::{bandwidth, bars, permits, tickets};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Sealed and plain, five nodes of all versions.
+/// An encrypted and a plaintext cluster, each with five nodes of mixed versions.
 fn clusters(seed: u64) -> Vec<Fabric> {
     let keys = [Some(ring(&[1])), None];
     let cluster = |keys| {
@@ -30,7 +30,7 @@ fn clusters(seed: u64) -> Vec<Fabric> {
     keys.map(cluster).into()
 }
 
-/// No datagram was dropped for its content.
+/// Asserts that no datagram was dropped because of its content.
 fn understood(fabric: &Fabric) {
     for host in fabric.living() {
         let figures = fabric.machine(host).metrics();
@@ -131,7 +131,7 @@ fn an_upgrade_node_by_node_loses_nothing() {
     }
 }
 
-/// Nodes that send different records must not take that for different state.
+/// Nodes must not mistake differences in record encoding for differences in state.
 #[test]
 fn versions_of_one_mind_are_as_quiet_as_one_version() {
     let sent = |versions: &'static [NodeVersion]| {
@@ -156,7 +156,7 @@ fn versions_of_one_mind_are_as_quiet_as_one_version() {
     assert!(several <= one + one / 5);
 }
 
-/// The tests of one version, for several. `SIM_VERSIONS=1` runs all of this suite so.
+/// Runs single-version tests on mixed clusters. `SIM_VERSIONS=1` does this for the whole suite.
 #[test]
 fn limits_permits_bandwidth_and_tickets_are_shared_by_all_versions() {
     let tests = [

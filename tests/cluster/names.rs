@@ -1,4 +1,4 @@
-//! Seeds by name: a small name server whose answer changes while nodes join.
+//! DNS seeds, using a small name server whose records change while nodes join.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use tokio::runtime::Runtime;
 use crate::loopback::{Node, eventually, no_dns, plan, start, states};
 use crate::ports::{free_port, free_port_at};
 
-/// A name server that knows `seed.test` as it is told.
+/// A name server with configurable records for `seed.test`.
 struct NameServer {
     runtime: Runtime,
     zone: Arc<InMemoryZoneHandler>,
@@ -44,7 +44,7 @@ impl NameServer {
         NameServer { runtime, zone, address, _server: server }
     }
 
-    /// From now on `seed.test` is at `addresses`.
+    /// Makes `seed.test` resolve to `addresses`.
     fn answer(&self, addresses: &[IpAddr]) {
         let name = Name::from_ascii("seed.test.").unwrap();
         self.runtime.block_on(async {
@@ -71,7 +71,7 @@ fn all_see(nodes: &[Node], names: &[&str]) -> bool {
 #[test]
 fn nodes_join_by_a_name_whose_answer_changes_meanwhile() {
     let names = NameServer::start();
-    // A name has addresses but one port.
+    // A DNS seed has several addresses but only one port.
     let ip = |node: u8| IpAddr::from([127, 0, 0, 20 + node]);
     let port = free_port_at(&[1, 2, 3, 4].map(ip));
     let seed: Endpoint = format!("seed.test:{port}").parse().unwrap();
@@ -81,22 +81,23 @@ fn nodes_join_by_a_name_whose_answer_changes_meanwhile() {
         start(plan(&format!("n{node}"), &bind, std::slice::from_ref(&seed)), resolver)
     };
 
-    // Nothing resolves yet: nodes start all the same, each alone.
+    // The name does not resolve yet, so each node starts alone.
     let mut nodes = vec![join(1), join(2)];
     std::thread::sleep(Duration::from_millis(300));
     assert!(nodes.iter().all(|node| node.cluster.members().len() == 1));
     assert!(nodes.iter().all(|node| !node.cluster.answered()));
 
-    // The name appears, and is the first node's.
+    // The name now resolves to the first node.
     names.answer(&[ip(1)]);
     eventually("two by the first", || all_see(&nodes, &["n1", "n2"]));
 
-    // The name moves to the second, and to an address where nobody is.
+    // The name moves to the second node and an unused address.
     names.answer(&[ip(9), ip(2)]);
     nodes.push(join(3));
     eventually("three by the second", || all_see(&nodes, &["n1", "n2", "n3"]));
 
-    // It names only dead addresses while the fourth starts, then the third.
+    // The name resolves only to an unused address while the fourth node starts, and later to the
+    // third node.
     names.answer(&[ip(9)]);
     nodes.push(join(4));
     std::thread::sleep(Duration::from_millis(300));
@@ -108,8 +109,7 @@ fn nodes_join_by_a_name_whose_answer_changes_meanwhile() {
     });
 }
 
-/// Debian's `/etc/hosts` has the host's own name at 127.0.1.1, and all nodes have one list of
-/// peers.
+/// Debian's `/etc/hosts` maps the host's own name to 127.0.1.1, and all nodes share one peer list.
 #[test]
 fn a_node_that_finds_itself_by_name_on_the_loopback_tells_others_no_such_address() {
     let names = NameServer::start();

@@ -1,5 +1,5 @@
-//! Overrides on the simulated fabric: in force everywhere within a second, whatever the links do;
-//! kept over restarts; of contradictory ones, one wins.
+//! Overrides on the simulated fabric. They take effect everywhere within a second despite bad
+//! links, persist across restarts, and resolve conflicts to one winner.
 
 use std::time::Duration;
 
@@ -131,7 +131,7 @@ fn all_nodes_restart_at_once_and_their_disks_keep_the_overrides() {
     let mut fabric = Fabric::new(34, LAN);
     for node in 0..3 {
         fabric.host();
-        // One of three has a disk: enough.
+        // It is enough for one of the three nodes to have a disk.
         fabric.hosts[node].disk = (node == 1).then(Disk::default);
     }
     (0..3).for_each(|node| fabric.start(node));
@@ -183,13 +183,13 @@ fn sent(fabric: &Fabric) -> u64 {
     fabric.living().iter().map(of).sum()
 }
 
-/// A node that cannot take what another has (it is full, or of an older version) must not request
-/// it for ever.
+/// A node that cannot store a peer's overrides, because it is full or older, must not keep
+/// requesting them.
 #[test]
 fn nodes_that_cannot_agree_do_not_flood_each_other() {
     let mut fabric = Fabric::cluster(36, LAN, 2);
     fabric.split(&[0], &[1]);
-    // Each side fills its table with its own.
+    // Each side fills its table with different overrides.
     for node in [0, 1u8] {
         let drain = |at: usize| {
             let backend = format!("10.{node}.{}.{}:80", at / 256, at % 256).parse().unwrap();
@@ -211,7 +211,7 @@ fn nodes_that_cannot_agree_do_not_flood_each_other() {
     let per_second = (sent(&fabric) - before) / 600 / 2;
     println!("{per_second} bytes a second and node");
     assert!(per_second < 300);
-    // A ban, of which there is room for more, passes all the same.
+    // A ban still propagates, because there is room for more bans.
     issue(&mut fabric, 0, &client(1), BAN, None);
     fabric.until("the ban is everywhere", SECOND, |f| everywhere(f, &client(1)));
 }

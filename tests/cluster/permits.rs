@@ -1,5 +1,5 @@
-//! Caps over the cluster in virtual time: real machines, real permit stores, connections that open
-//! and close. In every run the permits that all nodes hold are counted each millisecond.
+//! Cluster-wide caps in virtual time, with real gossip machines and permit stores. Every run counts
+//! the permits held by all nodes once per millisecond.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ use crate::fabric::{BAD, Fabric, LAN, Links};
 
 const SECOND: Duration = Duration::from_secs(1);
 const MS: Duration = Duration::from_millis(1);
-/// The longest wait of a connection for its permit, and a millisecond of this simulation.
+/// Maximum wait for a permit, plus one simulation step of 1 ms.
 const BOUND: Duration = Duration::from_millis(22);
 
 /// One key with its cap on every host, and the connections.
@@ -64,12 +64,12 @@ impl Lab {
             counts: Counts::default(),
         };
         (0..nodes).for_each(|host| lab.open(host));
-        // Everybody has settled.
+        // Let the cluster settle.
         lab.run(4 * SECOND);
         lab
     }
 
-    /// `host` begins to serve.
+    /// Makes `host` start serving.
     fn open(&mut self, host: usize) {
         self.caps.resize(self.fabric.hosts.len(), None);
         self.live.resize(self.fabric.hosts.len(), 0);
@@ -77,7 +77,7 @@ impl Lab {
         (self.caps[host], self.live[host]) = (Some(shared_cap), 0);
     }
 
-    /// Closes all connections, and goes on with another key.
+    /// Closes all connections, and switches to another key.
     fn rekey(&mut self, key: KeyHash) {
         for host in self.fabric.living() {
             while self.live[host] > 0 {
@@ -194,7 +194,7 @@ impl Lab {
         std::mem::take(&mut self.counts)
     }
 
-    /// Connects one after another, until `wanted` are in on `hosts` in turn; how many are.
+    /// Makes `wanted` sequential connections to `hosts` in turn, and returns the number open.
     fn fill(&mut self, hosts: &[usize], wanted: u32) -> u32 {
         for n in 0..wanted {
             self.connect(hosts[n as usize % hosts.len()]);
@@ -256,7 +256,7 @@ fn a_small_cap_is_used_to_the_last_permit_and_nobody_is_refused_for_idle_ones() 
         let mut lab = Lab::new(62, LAN, nodes, cap);
         lab.counts();
         for _ in 0..200 {
-            // A place is free on some node, and a client connects to any.
+            // A slot is free on some node, and a client connects to a random node.
             if lab.in_use() == cap {
                 let busy: Vec<usize> = (0..nodes).filter(|host| lab.live[*host] > 0).collect();
                 let host = busy[lab.fabric.rng.random_range(0..busy.len())];
@@ -361,7 +361,7 @@ pub(crate) fn an_owner_that_dies_is_followed_within_a_second_and_nobody_is_cut()
     let took = lab.fabric.now - died;
     println!("full again {took:?} after its owner died: {:?}", lab.counts());
     assert!(lab.in_use() == 20 && took < 2 * SECOND, "{took:?} {}", lab.state());
-    // The members agree that it is gone, and the cap stands.
+    // The cap is still enforced after the members agree that the node is gone.
     lab.run(12 * SECOND);
     lab.fill(&others, 5);
     assert_eq!(lab.in_use(), 20);
@@ -399,7 +399,7 @@ pub(crate) fn a_joining_owner_takes_over_permit_records_without_a_gap() {
         lab.fabric.start_as(host, setup);
         let began = lab.fabric.now;
         let mut tallies = [Counts::default(); 2];
-        // Every other time far too many connect while the key changes its owner.
+        // In every other round, demand far exceeds the cap while the key changes owner.
         while round % 2 == 0 && lab.fabric.now < began + SECOND {
             for host in 0..old {
                 lab.connect(host);
@@ -420,7 +420,7 @@ pub(crate) fn a_joining_owner_takes_over_permit_records_without_a_gap() {
                 lab.disconnect(busy);
                 lab.run(3 * MS);
             }
-            // A place is free for every connection.
+            // A slot is free for every connection.
             if lab.in_use() + (lab.waiting.len() as u32) < 6 {
                 let host = lab.fabric.rng.random_range(0..old);
                 lab.connect(host);
@@ -457,7 +457,7 @@ fn a_partition_leaves_each_side_its_permits_then_the_cap_and_heals_by_draining()
     lab.fabric.until("one view", 20 * SECOND, Fabric::one_view);
     lab.run(2 * SECOND);
     assert_eq!(lab.in_use(), 24, "nobody is cut");
-    // Until enough have closed, none connects.
+    // No connection is admitted until enough have closed.
     lab.counts();
     for n in 0..24 {
         if lab.live[n % 6] > 0 {
@@ -491,7 +491,7 @@ fn an_owner_that_stands_still_cuts_nobody_and_the_cap_holds_again_after_it() {
     let others: Vec<usize> = (0..4).filter(|host| *host != owner).collect();
     lab.fill(&others, 6);
     lab.fabric.stall(owner, Duration::from_millis(1200));
-    // A reply of the owner from before may arrive late: a fault, after which the sum drains.
+    // A delayed reply from the stalled owner may exceed the cap until connections drain.
     lab.exact = false;
     lab.run(SECOND);
     lab.fill(&others, 4);
@@ -507,7 +507,7 @@ fn an_owner_that_stands_still_cuts_nobody_and_the_cap_holds_again_after_it() {
     assert_eq!(lab.fill(&others, 14), 12);
 }
 
-/// `keys` clients come once each, `per_ms` a millisecond, over three nodes, stay 50 ms and go.
+/// Connects `keys` one-time clients to three nodes, `per_ms` per millisecond, for 50 ms each.
 fn flood(keys: u64, per_ms: u64) {
     let mut fabric = Fabric::cluster(72, LAN, 3);
     fabric.run(4 * SECOND);
@@ -583,7 +583,7 @@ fn a_flood_of_clients_that_come_once_leaves_nothing_behind() {
     flood(20_000, 10);
 }
 
-/// What `docs/internals/limits.md` quotes.
+/// Produces the figures quoted in `docs/internals/limits.md`.
 #[test]
 #[ignore = "a measurement"]
 fn a_million_clients_that_come_once() {
@@ -593,7 +593,7 @@ fn a_million_clients_that_come_once() {
 #[test]
 fn datagrams_that_were_changed_on_their_way_break_nothing_for_long() {
     let mut lab = Lab::new(73, LAN, 4, 10);
-    // What is changed may be believed, by one that trusts its peers; so nothing is counted here.
+    // Nodes trust their peers and may accept corrupted data, so the cap is not checked here.
     lab.exact = false;
     (lab.fabric.mutate, lab.fabric.mutated) = (0.3, Some(Kind::Permits));
     for _ in 0..3000 {

@@ -1,5 +1,5 @@
-//! Push/pull: what it brings when gossip brings nothing, what it costs, and which callers are
-//! refused.
+//! Push/pull: the state that it transfers when gossip fails, its cost, and which callers are
+//! rejected.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use crate::overrides::{BAN, client, everywhere, holds, issue, one_mind};
 use crate::support::{check_result, ring};
 
 const SECOND: Duration = Duration::from_secs(1);
-/// Gossip that brings what push/pull brings as well.
+/// The gossip kinds whose state push/pull also transfers.
 const GOSSIP: [Kind; 3] = [Kind::Overrides, Kind::View, Kind::Health];
 
 fn push_pulls(fabric: &Fabric, host: usize) -> PushPullMetrics {
@@ -74,7 +74,7 @@ fn a_node_that_was_alone_shares_as_soon_as_it_has_a_peer() {
         let knows = |host| holds(fabric, host, &client(1)) && holds(fabric, host, &client(2));
         knows(0) && (knows(1) || knows(2))
     });
-    // And in the end everybody, without being alone.
+    // Eventually all nodes converge, even those that are not isolated.
     fabric.until("all know both", 150 * SECOND, one_mind);
 }
 
@@ -94,7 +94,7 @@ fn a_dead_peer_is_not_waited_for() {
     issue(&mut fabric, 2, &client(1), BAN, None);
     fabric.run(SECOND);
     let before = push_pulls(&fabric, 0);
-    // It accepts, as its kernel does, and never answers.
+    // The stalled node's kernel accepts the connection, but the node never responds.
     fabric.stall(1, 400 * SECOND);
     let newcomer = fabric.host();
     fabric.start(newcomer);
@@ -240,7 +240,7 @@ fn a_peer_that_calls_too_often_or_breaks_off_is_cut_short() {
     let first = frame(&mut half, false, &opening());
     send(&mut fabric, 0, stream, &first);
     assert_eq!(dropped(&fabric, 0, "rate_limited"), before + 1);
-    // A turn without a digest of its state, and a record that has no place here.
+    // Send a turn without a state digest, and a record that is not valid here.
     for bad in [Record::PullMeta.bytes(), Vec::new()] {
         fabric.run(2 * SECOND);
         let (stream, mut half) = caller.call(&mut fabric, 0).unwrap();

@@ -1,6 +1,6 @@
-//! What released versions write, kept as bytes in `released/`: it is read for ever, and written by
-//! today's code as it was then, but for fields behind a record's last one. docs/internals/wire.md
-//! tells why.
+//! Compatibility with released versions, whose output is stored in `released/`. It must always
+//! remain readable, and current code must write the same bytes, apart from fields appended to a
+//! record. See `docs/internals/wire.md` for the reasons.
 
 mod samples;
 
@@ -30,7 +30,7 @@ use self::samples::{FAR_MS, OWN, PEER, own, peer, sample_records, saved};
 use crate::support::ring;
 use crate::world::plan;
 
-/// Lines of a name and bytes.
+/// Each line has a name and hex-encoded bytes.
 const WIRE: &str = "wire.txt";
 const STATE: &str = "state.json";
 const KEYS: &str = "keys.txt";
@@ -44,7 +44,7 @@ fn read(name: &str) -> String {
     std::fs::read_to_string(path(name)).unwrap()
 }
 
-/// The bytes that were kept, by name.
+/// The stored bytes, by name.
 fn released() -> BTreeMap<String, Vec<u8>> {
     let kept = |line: &str| {
         let (name, digits) = line.split_once(' ').expect("a name and bytes");
@@ -54,7 +54,7 @@ fn released() -> BTreeMap<String, Vec<u8>> {
     read(WIRE).lines().filter(|line| !line.starts_with('#')).map(kept).collect()
 }
 
-/// Every message of foca's.
+/// Every foca message.
 fn messages() -> Vec<(&'static str, Message<Identity>)> {
     let (probe_number, other) = (1, peer());
     vec![
@@ -95,7 +95,7 @@ const ASSOCIATED: [(&str, AssociatedData); 3] = [
 ];
 const CONTENT: &[u8] = b"what it says";
 
-/// Datagrams of both sorts, whole.
+/// Complete datagrams, both encrypted and plaintext.
 fn datagrams() -> Vec<(String, Vec<u8>)> {
     let sealed = ASSOCIATED.map(|(name, associated)| {
         (
@@ -141,8 +141,8 @@ fn push_pulls() -> Vec<(String, Vec<u8>)> {
     all
 }
 
-/// What nodes work out each for itself, and must come to the same: the owner of a key, the digest
-/// of a state, the id of a limit or a client.
+/// Values that every node must compute identically: key owners, state digests, and the IDs of
+/// limits and clients.
 fn agreed() -> Vec<(String, Vec<u8>)> {
     let rule = LimitId::of_rule(&"web".into());
     let backend = BackendKey { rule: "web".into(), address: "10.0.0.9:80".parse().unwrap() };
@@ -192,7 +192,7 @@ fn agreed() -> Vec<(String, Vec<u8>)> {
     all.map(|(name, bytes)| (format!("agreed-{name}"), bytes)).collect()
 }
 
-/// All that is kept, as today's code writes it.
+/// All samples, as the current code encodes them.
 fn written() -> Vec<(String, Vec<u8>)> {
     let mut codec = SwimCodec::new(own());
     let mut all: Vec<_> = sample_records()
@@ -215,7 +215,7 @@ fn written() -> Vec<(String, Vec<u8>)> {
     all
 }
 
-/// As it is written to disk, but for the time.
+/// The state file as written to disk, except for its timestamp.
 fn state_json() -> Value {
     let home = tempfile::tempdir().unwrap();
     StateDir::open(home.path()).unwrap().write(&saved()).unwrap();
@@ -225,7 +225,7 @@ fn state_json() -> Value {
     value
 }
 
-/// Whether `new` has all that `old` has, and nothing else in its place.
+/// Whether `new` contains everything in `old`, unchanged.
 fn has(new: &Value, old: &Value) -> bool {
     match (new, old) {
         (Value::Object(new), Value::Object(old)) => {
@@ -245,7 +245,7 @@ fn records_of_released_versions_are_read_and_written_as_they_were() {
         let then = released.get(name).unwrap_or_else(|| panic!("{ADD}: {name}"));
         assert_eq!(records(then), Ok(vec![record.clone()]), "{name}");
         let now = record.bytes();
-        // Type and body; the length grows with what is appended.
+        // Compare the type and body only, because appended fields change the length.
         let same = now[0] == then[0] && now[3..].starts_with(&then[3..]);
         assert!(same, "{name} was {} and is {}", hex(then), hex(&now));
     }
@@ -334,14 +334,14 @@ fn a_state_that_a_released_version_kept_is_read_and_written_as_it_was() {
 fn keys_that_a_released_version_wrote_are_read_and_written_as_they_were() {
     let then = read(KEYS);
     assert_eq!(Keyring::parse(&then).as_ref(), Ok(&*ring(&[3, 1, 2])));
-    // A released version takes comments, and no other lines than its own.
+    // A released version accepts comments, but no unknown lines.
     let lines = |text: &str| -> Vec<String> {
         text.lines().filter(|line| !line.starts_with('#')).map(str::to_owned).collect()
     };
     assert_eq!(lines(&ring(&[3, 1, 2]).text()), lines(&then));
 }
 
-/// For what is new, once it is to be released: it is added, and nothing is changed.
+/// Adds new samples before a release. Existing samples are never changed.
 #[test]
 #[ignore = "adds to tests/cluster/released"]
 fn write_what_is_new() {

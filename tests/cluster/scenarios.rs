@@ -1,5 +1,5 @@
-//! What limits are put through, after the table of the design: who comes when and where, and what
-//! happens to the nodes meanwhile. Each returns figures; `bars` holds them and writes the table.
+//! Load and failure scenarios for limits. Each returns measurements, which `bars` checks against
+//! targets and writes to the table.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::world::{BURST, Counts, RATE, World, even, plan, skewed};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// A cluster to try a limit on.
+/// The cluster that a scenario runs on.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Place {
     pub(crate) nodes: usize,
@@ -27,11 +27,11 @@ pub(crate) struct Place {
 pub(crate) enum Pattern {
     /// Evenly.
     Even,
-    /// Nine tenths at one node.
+    /// 90% goes to one node.
     Skew,
-    /// All of it at one node, each second at another.
+    /// All demand goes to one node, which changes every second.
     Shift,
-    /// A second of it, a second of nothing.
+    /// Demand alternates between one second on and one second off.
     OnOff,
 }
 
@@ -77,8 +77,8 @@ impl Place {
         }
     }
 
-    /// Three times the limit for ten seconds, after a moment: the share of the limit that was
-    /// admitted, and how it was shared out.
+    /// Offers three times the limit for ten seconds after a warm-up. Returns the admitted fraction
+    /// of the limit, and the counts by node.
     pub(crate) fn steady(&self) -> (f64, Counts) {
         let mut world = self.world(&plan(RATE, BURST));
         self.load(&mut world, Pattern::Even, 3.0 * RATE, 3);
@@ -88,29 +88,29 @@ impl Place {
         (counts.admitted as f64 / (10.0 * RATE), counts)
     }
 
-    /// Three times the limit in a pattern: worst second and ten seconds above the limit, and how
-    /// evenly nodes were served.
+    /// Offers three times the limit in `pattern`. Returns the overshoot in the worst 1 s and 10 s,
+    /// and the counts by node.
     pub(crate) fn overload(&self, pattern: Pattern) -> ((f64, f64), Counts) {
         let mut world = self.world(&plan(RATE, BURST));
         self.load(&mut world, pattern, 3.0 * RATE, 14);
         (world.overshoot(RATE, BURST), world.counts())
     }
 
-    /// `times` the limit at once, from idle.
+    /// Jumps from idle to `times` the limit, and returns the overshoot.
     pub(crate) fn flash(&self, times: f64) -> (f64, f64) {
         let mut world = self.world(&plan(RATE, BURST));
         self.load(&mut world, Pattern::Even, times * RATE, 12);
         world.overshoot(RATE, BURST)
     }
 
-    /// Nine tenths of the limit: falsely refused.
+    /// Offers 90% of the limit, to measure false rejections.
     pub(crate) fn below(&self, pattern: Pattern) -> Counts {
         let mut world = self.world(&plan(RATE, BURST));
         self.load(&mut world, pattern, 0.9 * RATE, 10);
         world.counts()
     }
 
-    /// The whole burst over one node at once, each second at another: falsely refused.
+    /// Sends a full burst to a different node every second, to measure false rejections.
     pub(crate) fn bursts(&self) -> Counts {
         let mut world = self.world(&plan(RATE, BURST));
         for second in 0..10 {
@@ -123,15 +123,16 @@ impl Place {
         world.counts()
     }
 
-    /// Two halves that do not hear each other for ten seconds, at `share` of the limit in all; then
-    /// they do. What was counted while they were apart, and in the ten seconds after.
+    /// Partitions the cluster into halves under a total demand of `share` times the limit, then
+    /// heals it. Returns the counts for ten seconds of the partition, and for the ten seconds after
+    /// it.
     pub(crate) fn partition(&self, share: f64, sharing: Sharing) -> (Counts, Counts, World) {
         let mut world = self.world(&LimitPlan { sharing, ..plan(RATE, BURST) });
         self.load(&mut world, Pattern::Even, share * RATE, 3);
         let (one, other): (Vec<usize>, Vec<usize>) =
             (0..self.nodes).partition(|node| node % 2 == 0);
         world.fabric.split(&one, &other);
-        // They find each other dead.
+        // Wait until the halves detect each other as dead.
         self.load(&mut world, Pattern::Even, share * RATE, 5);
         world.counts();
         self.load(&mut world, Pattern::Even, share * RATE, 10);
@@ -148,7 +149,8 @@ impl Place {
         (apart, healed, world)
     }
 
-    /// How long after a partition heals the nodes let in one limit again, at three times of it.
+    /// The time after a partition heals until a single limit applies again, at three times the
+    /// limit.
     pub(crate) fn converged(&self) -> Duration {
         let mut world = self.world(&plan(RATE, BURST));
         self.load(&mut world, Pattern::Even, 3.0 * RATE, 2);
@@ -165,15 +167,15 @@ impl Place {
             world.run(step, &demand);
             rates.push(world.counts().admitted as f64 / step.as_secs_f64());
         }
-        // From when on no half second is further above the limit than one is now and then at rest:
-        // the nodes' reports may fall together for a while.
+        // Find the time after which no half second exceeds the normal variation, which occurs when
+        // the nodes' reports coincide.
         let above = |at: usize| rates[at..at + 5].iter().sum::<f64>() / 5.0;
         let last = (0..=rates.len() - 5).rev().find(|at| above(*at) > 1.15 * RATE);
         step * last.map_or(0, |at| at as u32 + 1)
     }
 
-    /// The owner of the key is killed after five seconds, and starts again five seconds later:
-    /// worst second and ten seconds above the limit, and what was counted from the kill on.
+    /// Kills the key's owner after five seconds, and restarts it five seconds later. Returns the
+    /// overshoot in the worst 1 s and 10 s, and the counts since the kill.
     pub(crate) fn owner_killed(&self, share: f64) -> ((f64, f64), Counts) {
         let mut world = self.world(&plan(RATE, BURST));
         self.load(&mut world, Pattern::Even, share * RATE, 5);
@@ -188,7 +190,7 @@ impl Place {
         (world.overshoot(RATE, BURST), world.counts())
     }
 
-    /// The owner of the key says that it goes after five seconds, and is gone two seconds later.
+    /// The key's owner announces its departure after five seconds, and exits two seconds later.
     pub(crate) fn owner_left(&self, share: f64) -> ((f64, f64), Counts) {
         let mut world = self.world(&plan(RATE, BURST));
         self.load(&mut world, Pattern::Even, share * RATE, 5);
@@ -205,8 +207,8 @@ impl Place {
         (world.overshoot(RATE, BURST), world.counts())
     }
 
-    /// A small limit of `rate` and `burst` under `times` its rate: worst second and ten seconds as
-    /// tokens above it, what was counted, and how long an owner's answer was awaited on average.
+    /// Offers `times` the rate of a small limit. Returns the excess tokens in the worst 1 s and 10
+    /// s, the counts, and the mean wait for the owner.
     pub(crate) fn small(
         &self,
         rate: f64,
@@ -224,8 +226,8 @@ impl Place {
         ((over(1), over(10)), world.counts(), held)
     }
 
-    /// Three times the burst of a small limit at once, evenly over the nodes, and for a second
-    /// three times its rate: by how many tokens the worst second is above the limit.
+    /// Sends three bursts of a small limit simultaneously, spread over the nodes, then three times
+    /// its rate for a second. Returns the excess tokens in the worst second.
     pub(crate) fn at_once(&self, rate: f64, burst: f64) -> f64 {
         let mut world = self.world(&plan(rate, burst));
         (0..(3.0 * burst) as usize).for_each(|client| {
@@ -236,7 +238,7 @@ impl Place {
         world.most_in(SECOND) as f64 - (rate + burst)
     }
 
-    /// Rows of limits that a node sends a second for one saturated key.
+    /// Limit rows sent per node and second for one saturated key.
     pub(crate) fn rows(&self) -> f64 {
         let mut world = self.world(&plan(RATE, BURST));
         self.load(&mut world, Pattern::Even, 3.0 * RATE, 3);
@@ -245,15 +247,15 @@ impl Place {
         (world.rows_sent() - before) as f64 / 10.0 / self.nodes as f64
     }
 
-    /// While apart, each half's share of the limit is `proportional` to its members.
+    /// The overshoot during a partition with `on_partition: proportional`.
     pub(crate) fn proportional(&self) -> f64 {
         let sharing = Sharing { on_partition: OnPartition::Proportional, ..Sharing::default() };
         let (apart, ..) = self.partition(3.0, sharing);
         apart.admitted as f64 / (10.0 * RATE + BURST) - 1.0
     }
 
-    /// A node joins while the limit is asked for three times over, and is asked for all of it in
-    /// its first second: how far that second is above the limit.
+    /// A node joins under three times the limit, and receives all demand in its first second.
+    /// Returns the overshoot in that second.
     pub(crate) fn late_join(&self) -> f64 {
         let mut world = self.world(&plan(RATE, BURST));
         self.load(&mut world, Pattern::Even, 3.0 * RATE, 3);
@@ -265,8 +267,8 @@ impl Place {
         world.counts().admitted as f64 / (RATE + BURST) - 1.0
     }
 
-    /// A fixed window of a second at three times its limit: how far the fullest second of the clock
-    /// is above the limit; and what was counted at half of it.
+    /// Tests a one-second fixed window. Returns the overshoot of the fullest window at three times
+    /// the limit, and the counts at half the limit.
     pub(crate) fn windows(&self, algorithm: Algorithm, limit: f64) -> (f64, Counts) {
         let plan = LimitPlan { algorithm, ..plan(RATE, BURST) };
         let mut world = self.world(&plan);

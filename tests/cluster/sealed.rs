@@ -1,5 +1,5 @@
-//! Sealed gossip: what attackers try in vain, how keys change, and how a plaintext cluster becomes
-//! a sealed one. The rest of this suite runs sealed as well.
+//! Encrypted gossip: resistance to attacks, key rotation, and migration from plaintext. The rest of
+//! this suite also runs encrypted.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ fn feed(fabric: &mut Fabric, host: usize, from: SocketAddr, bytes: &[u8]) {
     fabric.input(host, Input::Datagram { from, bytes });
 }
 
-/// What all nodes hold for the truth of who is there, but for time.
+/// Each node's view of the members, without timestamps.
 fn views(fabric: &Fabric) -> Vec<Vec<(String, BootId)>> {
     let view = |host| {
         let members = fabric.machine(host).members().into_iter();
@@ -46,7 +46,7 @@ fn views(fabric: &Fabric) -> Vec<Vec<(String, BootId)>> {
     fabric.living().into_iter().map(view).collect()
 }
 
-/// Datagrams that `host` let count: of kinds that strangers' never are.
+/// The number of datagrams that `host` accepted, excluding the kinds that non-members may send.
 fn counted(fabric: &Fabric, host: usize) -> u64 {
     let received = fabric.machine(host).metrics().received;
     let of_known = received.iter().filter(|(kind, ..)| !["hello", "join"].contains(kind));
@@ -57,7 +57,7 @@ fn seal(ring: &Keyring, label: &str, sender: Actor) -> Seal {
     Seal::new(ring.first(), &ring.first().root(), label, sender)
 }
 
-/// A cluster whose nodes keep their ids, and everything that was sent while counters were shared.
+/// Returns a cluster with persistent node IDs, and all datagrams sent while it shared counters.
 fn recorded(seed: u64) -> (Fabric, Vec<Recorded>) {
     let mut fabric = Fabric::new(seed, LAN);
     for host in 0..3 {
@@ -81,14 +81,14 @@ fn recorded(seed: u64) -> (Fabric, Vec<Recorded>) {
 #[test]
 fn datagrams_recorded_before_a_receivers_restart_are_dead_after_it() {
     let (mut fabric, recorded) = recorded(101);
-    // Who spent is gone, so that whatever is heard of it was recorded.
+    // Kill the nodes that used tokens, so that any further usage must come from a replay.
     for host in [0, 1] {
         fabric.kill(host);
     }
     fabric.hosts[1].seeds = vec![fabric.hosts[2].source];
     fabric.start(1);
     let for_it = fabric.hosts[1].source;
-    // At once, while it knows nobody, and again when it knows who is there.
+    // Replay once before the node knows any members, and again afterward.
     for _ in 0..2 {
         let before = counted(&fabric, 1);
         for seen in recorded.iter().filter(|seen| seen.to == for_it) {
@@ -116,7 +116,7 @@ fn a_recorded_past_replayed_to_everybody_changes_nothing() {
         }
     }
     assert_eq!(count(&fabric), before_all);
-    // Nothing is lost without a reason.
+    // Every dropped datagram is counted with a reason.
     let heard_after: u64 = (0..3).map(|host| heard(&fabric, host)).sum();
     assert!(heard_after - heard_before >= 3 * recorded.len() as u64);
     fabric.run(5 * SECOND);
@@ -134,7 +134,7 @@ fn a_datagram_for_one_node_does_not_open_at_another() {
     let (mut tried, before) = (0, counted(&fabric, c));
     for seen in recorded {
         if seen.to == for_b && seen.source == from_a && seen.bytes[2] == counters {
-            // C knows A, and has never heard this number of it: only the recipient is wrong.
+            // C knows A and has not seen this counter value, so only the recipient is wrong.
             feed(&mut fabric, c, seen.source, &seen.bytes);
             tried += 1;
         }
@@ -161,7 +161,7 @@ fn a_clock_set_back_a_day_neither_mutes_a_restarted_node_nor_revives_its_past() 
     }
     fabric.run(5 * SECOND);
     assert_eq!(views(&fabric), before);
-    // What it says now counts.
+    // Messages from the new boot are accepted.
     let digest = "of the new boot".to_owned();
     fabric.input(2, Input::Digest(digest.clone()));
     fabric.run(2 * SECOND);
@@ -232,7 +232,7 @@ fn thousands_of_forged_joins_let_nobody_in() {
     assert_eq!(fabric.machine(0).metrics().boots, boots);
     assert!(dropped(&fabric, 0, "plaintext") == 5_000 && dropped(&fabric, 0, "bad_seal") > 0);
     assert!(fabric.false_downs.is_empty() && fabric.backlog < 1000);
-    // And a true newcomer gets in while the flood goes on.
+    // A legitimate node can still join during the flood.
     let newcomer = fabric.host();
     fabric.start(newcomer);
     let began = fabric.now;
@@ -266,7 +266,7 @@ fn a_flood_of_two_thousand_forgeries_a_second_keeps_no_newcomer_out() {
         if i == 3_000 {
             fabric.start(newcomer);
         }
-        // Half in the name of a member, half in those of strangers.
+        // Half of the datagrams claim to be from a member, and half from unknown nodes.
         let counter = 1_000_000 + i;
         let cover = AssociatedData { kind: Kind::Counters, to, counter, answer: None };
         let stranger = Actor { node: NodeId(1000 + i), boot: BootId::new(i) };
@@ -397,7 +397,7 @@ fn a_plaintext_cluster_becomes_a_sealed_one_without_a_split() {
         assert!(known(&fabric, 1) >= Some(40), "all tell the owner what they spent");
         assert!(!fabric.machine(host).metrics().authenticated);
     }
-    // All have keys: nothing is sent in the clear any more but what asks strangers.
+    // Once all nodes have keys, only datagrams that contact non-members are sent in plaintext.
     fabric.run(5 * SECOND);
     fabric.recorded = Some(Vec::new());
     fabric.run(10 * SECOND);
@@ -454,7 +454,7 @@ fn forgeries_cost_less_than_a_twentieth_of_a_core() {
             fabric.run(SECOND);
             let began = Instant::now();
             for bytes in &forged {
-                // As in a second of real time, so that all of them are within the budget.
+                // Spread the datagrams over one second, so that all of them are within the budget.
                 fabric.now += Duration::from_micros(500);
                 feed(&mut fabric, 0, from, bytes);
             }

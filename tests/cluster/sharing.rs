@@ -1,5 +1,5 @@
-//! Checks shared out over a cluster, in virtual time: real gossip machines and the real decisions
-//! (`health::HealthTracker`); only the backends and the ways to them are scripted.
+//! Shared health checks in virtual time. The gossip machines and `health::HealthTracker` are real,
+//! and the backends and their routes are scripted.
 //!
 //! `cargo test --release --test cluster -- --ignored --nocapture what_sharing_saves` prints the
 //! table of `docs/internals/cluster.md`.
@@ -27,7 +27,7 @@ struct CheckRun {
     plan: CheckPlan,
     all_below: usize,
     backends: Vec<BackendKey>,
-    /// Backends that do not answer.
+    /// Backends that do not respond.
     dead: HashSet<usize>,
     /// Node and backend without a route between them.
     no_way: HashSet<(usize, usize)>,
@@ -35,7 +35,7 @@ struct CheckRun {
     next_votes_at: Instant,
     /// Checks that arrived, by backend.
     checks: Vec<u64>,
-    /// Verdicts that changed: (node, backend, to what), without the first ones.
+    /// Verdict changes as (node, backend, new verdict), excluding the initial verdicts.
     transitions: Vec<(usize, usize, Verdict)>,
 }
 
@@ -43,7 +43,7 @@ struct CheckRun {
 #[derive(Default)]
 struct NodeTracker {
     tracker: HealthTracker,
-    /// `None`: at once.
+    /// When the next check is due. `None` means immediately.
     next: Option<Instant>,
 }
 
@@ -71,8 +71,8 @@ impl CheckRun {
             backends,
             fabric,
         };
-        // Every node has checked once, and the verdicts of those that then left it to others have
-        // ended.
+        // Wait until every node has checked once, and the verdicts of nodes that then stopped
+        // checking have expired.
         run.run(20 * SECOND);
         run.transitions.clear();
         run
@@ -141,7 +141,7 @@ impl CheckRun {
         self.transitions.extend(transition(node, backend, effect.transition));
     }
 
-    /// A connect of `node` to `backend` fails.
+    /// Simulates a failed connection from `node` to `backend`.
     fn connect_fails(&mut self, node: usize, backend: usize) {
         let node_tracker = &mut self.trackers[node][backend];
         if node_tracker.tracker.connect_failed(&self.plan, self.fabric.now) {
@@ -161,7 +161,7 @@ impl CheckRun {
         self.fabric.living().into_iter().filter(checks).collect()
     }
 
-    /// Runs until `holds`; how long that took.
+    /// Runs until `holds` is true, and returns the time taken.
     fn until(
         &mut self,
         what: &str,
@@ -176,7 +176,7 @@ impl CheckRun {
         self.fabric.now - from
     }
 
-    /// Checks of one backend per interval, over some minutes.
+    /// Checks per backend and interval, averaged over two minutes.
     fn cost(&mut self) -> f64 {
         let before: u64 = self.checks.iter().sum();
         self.run(120 * SECOND);
@@ -184,7 +184,7 @@ impl CheckRun {
         checks as f64 / self.backends.len() as f64 / (120.0 / self.plan.interval.as_secs_f64())
     }
 
-    /// A backend dies: when half of the nodes, and all, have taken it out.
+    /// Kills a backend. Returns the times until half of the nodes, and all of them, stop using it.
     fn death(&mut self, backend: usize) -> (Duration, Duration) {
         self.dead.insert(backend);
         let out = |run: &CheckRun| {
@@ -220,7 +220,7 @@ fn median(mut took: Vec<Duration>) -> Duration {
     took[took.len() / 2]
 }
 
-/// Checks per interval, and the medians of when half of the nodes and all know of a death.
+/// Checks per interval, and the median times until half and all of the nodes detect a dead backend.
 fn figures(nodes: usize, all_below: usize, deaths: usize) -> (f64, Duration, Duration) {
     let mut run = CheckRun::new(61, LAN, nodes, 6, all_below);
     let cost = run.cost();
@@ -267,7 +267,7 @@ fn when_all_checkers_die_with_their_backend_it_is_found_and_no_live_one_is_dropp
         run.fabric.kill(node);
     }
     run.dead.insert(0);
-    // The nodes' death is known after 2 to 4 s, then it takes three checks.
+    // Detecting the dead nodes takes 2 to 4 s, and then three checks are needed.
     let took = run.until("all know", 15 * SECOND, |run| {
         run.fabric.living().into_iter().all(|node| !run.used(node, 0))
     });
@@ -289,8 +289,7 @@ fn nodes_that_come_and_go_under_loss_turn_no_verdict_and_leave_no_backend_unchec
         for _ in 0..200 {
             run.step();
             for backend in 0..6 {
-                // Those who are known to check, by everybody's own view, are never fewer than
-                // those that are not dead yet by that view.
+                // A backend never lacks more than the one checker whose death is not yet detected.
                 assert!(run.checkers(backend).len() >= CHECKERS - 1, "round {round}");
             }
         }

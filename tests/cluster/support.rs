@@ -13,13 +13,13 @@ use tidegate::traffic::{
     Algorithm, ClusterSize, LevelSink, LevelUpdate, LimitSpec, Quota, UsageReport, UsageSource,
 };
 
-/// A verdict that lasts, on which peers that check alike agree within three seconds.
+/// A long-lived verdict that peers with the same check confirm within three seconds.
 pub(crate) fn check_result(verdict: Verdict, now: Instant) -> CheckResult {
     let (settled, until) = (now + Duration::from_secs(3), now + Duration::from_secs(100_000));
     CheckResult { verdict, streak: 1, latency: None, settled, until }
 }
 
-/// Keys of these names, the first of which seals; not as secret as they should be.
+/// A keyring of predictable test keys with these IDs. The first is the primary key.
 pub(crate) fn ring(ids: &[u8]) -> Arc<Keyring> {
     let key = |id: u8| Key::new(KeyId::new(id).unwrap(), [id; 32]);
     let mut ring = Keyring::new([7; 16], key(ids[0]));
@@ -28,14 +28,13 @@ pub(crate) fn ring(ids: &[u8]) -> Arc<Keyring> {
 }
 
 pub(crate) const LIMIT: LimitId = LimitId(7);
-/// Tokens of a full bucket: none comes back while a test runs.
+/// The bucket size. Refill is negligible during a test.
 pub(crate) const BURST: u64 = 10_000;
 
 pub(crate) const ALGORITHM: Algorithm =
     Algorithm::TokenBucket(Quota { rate: 0.0005, burst: BURST as f64 });
 
-/// A limiter that admits what a test has it admit, reports all of it, and keeps the levels it
-/// receives.
+/// A mock limiter that reports whatever usage a test gives it, and records the levels it receives.
 #[derive(Debug, Default)]
 pub(crate) struct FakeLimiter(Mutex<FakeUsage>);
 
@@ -48,14 +47,14 @@ struct FakeUsage {
 }
 
 impl FakeLimiter {
-    /// This node admits `tokens` of `key`.
+    /// Admits `tokens` of `key` on this node.
     pub(crate) fn spend(&self, key: u64, tokens: u64) {
         let mut usage = self.0.lock();
         *usage.own.entry(key).or_default() += tokens;
         usage.dirty.insert(key);
     }
 
-    /// The tokens of `key` that all nodes spent, by the last level from its owner.
+    /// The cluster-wide usage of `key`, according to the last level from its owner.
     pub(crate) fn spent(&self, key: u64) -> u64 {
         let usage = self.0.lock();
         usage.levels.get(&key).map_or(0, |levels| BURST - levels.level.round() as u64)

@@ -1,5 +1,5 @@
-//! Secrets of session tickets on the simulated fabric: one seals everywhere, none is used before
-//! the others have it, and none goes anywhere in plaintext.
+//! Session ticket keys on the simulated fabric. All nodes encrypt with the same key, no key is used
+//! before the other nodes have it, and no key is sent in plaintext.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::malformed;
 use crate::support::ring;
 
 const SECOND: Duration = Duration::from_secs(1);
-/// Shorter than it really is, so that whole epochs fit a test.
+/// Shorter than in production, so that a test can cover whole epochs.
 const SPAN: Duration = Duration::from_secs(600);
 
 fn set(fabric: &Fabric, node: usize) -> std::sync::Arc<TicketSet> {
@@ -58,7 +58,7 @@ fn sent(fabric: &Fabric) -> u64 {
     fabric.living().iter().map(of).sum()
 }
 
-/// A cluster whose epochs are short; gossip is sealed, whatever the rest of the suite does.
+/// A cluster with short epochs. Gossip is always encrypted, regardless of the suite's setting.
 fn cluster(seed: u64, links: Links, nodes: usize) -> Fabric {
     let mut fabric = Fabric::new(seed, links);
     fabric.keys = Some(ring(&[1]));
@@ -66,7 +66,7 @@ fn cluster(seed: u64, links: Links, nodes: usize) -> Fabric {
     fabric.grown(nodes)
 }
 
-/// Lets time go by; at every moment, the secret that any node seals by was known to all for
+/// Runs for `time`, and asserts that every key used for encryption has been known to all nodes for
 /// `ahead`.
 fn run_known_ahead(fabric: &mut Fabric, time: Duration, ahead: Duration) {
     let until = fabric.now + time;
@@ -123,7 +123,7 @@ fn one_secret_an_epoch_and_all_know_it_long_before_it_seals() {
         let (first, before) = (sealing(&fabric, 0), minted(&fabric));
         assert_eq!(before, 1);
         run_known_ahead(&mut fabric, 3 * SPAN, 10 * SECOND);
-        // The present one's and three more, and half of the time one ahead.
+        // Expect three new keys, plus one more if the next epoch's key already exists.
         let more = minted(&fabric) - before;
         assert!((3..=4).contains(&more), "{more}");
         assert!(sealing(&fabric, 0) != first && !knows(&fabric, 1, first.unwrap()));
@@ -143,7 +143,7 @@ pub(crate) fn a_secret_outlives_the_node_that_made_it() {
     for node in fabric.living() {
         assert_eq!(sealing(&fabric, node), Some(id));
     }
-    // It comes back with nothing, and learns it.
+    // The node restarts without keys, and learns the current one.
     fabric.start(minter);
     fabric.until("it seals as the others do", 4 * SECOND, one_seals);
     assert_eq!((sealing(&fabric, minter), minted(&fabric)), (Some(id), 1));
@@ -153,7 +153,7 @@ pub(crate) fn a_secret_outlives_the_node_that_made_it() {
 fn the_next_maker_dies_and_the_next_secret_is_made_all_the_same() {
     let mut fabric = cluster(173, LAN, 3);
     fabric.until("one secret seals", 15 * SECOND, one_seals);
-    // The maker of the next one is dead before any other node gets it.
+    // The node that generates the next key dies before any other node receives it.
     let before = minted(&fabric);
     fabric.mute = vec![Kind::Tickets, Kind::PushPull];
     fabric.until("a next one is made", SPAN, |fabric| minted(fabric) > before);
@@ -193,7 +193,7 @@ fn a_cut_cluster_goes_on_and_comes_to_one_secret_again() {
         let all: Vec<usize> = (0..nodes).collect();
         let (one, other) = all.split_at(nodes / 3);
         fabric.split(one, other);
-        // Both sides go on into an epoch that they have no common secret of.
+        // Both sides advance to an epoch for which they have no common key.
         fabric.run(2 * SPAN);
         let [here, there] = [one[0], other[0]].map(|node| sealing(&fabric, node).unwrap());
         assert_ne!(here, there);
@@ -209,7 +209,7 @@ fn a_cut_cluster_goes_on_and_comes_to_one_secret_again() {
 
 #[test]
 fn clocks_two_minutes_apart_do_no_harm() {
-    // Half an epoch, and its end, each a hundred seconds after the start, by a good clock.
+    // The middle or the end of an epoch falls 100 s after the start, by a correct clock.
     let span = TICKET_LIFETIME.as_millis() as u64;
     for (to, expected) in [(span / 2, 2), (span, 2)] {
         let mut fabric = Fabric::new(176, BAD);
@@ -265,7 +265,7 @@ fn epoch(fabric: &Fabric) -> u64 {
 
 #[test]
 fn a_secret_in_plaintext_is_dropped_and_counted() {
-    // One accepts only plaintext, the other plaintext as well.
+    // The node accepts either only plaintext, or both plaintext and encrypted gossip.
     for keys in [None, Some(ring(&[1]))] {
         let mut fabric = Fabric::new(178, LAN);
         fabric.keys = keys;
@@ -289,7 +289,7 @@ fn a_secret_in_plaintext_is_dropped_and_counted() {
             fabric.input(0, Input::Datagram { from, bytes: &bytes });
             assert_eq!(dropped(&fabric, 0, reason), count + 1);
         }
-        // Nor over a stream.
+        // A key is not accepted over a plaintext stream either.
         let own = StreamHello { key: 0, actor: sender, nonce: [9; 16] };
         fabric.written = Some(Vec::new());
         let stream = fabric.call(0, &own.bytes());
@@ -340,7 +340,7 @@ fn secrets_of_other_epochs_too_many_and_of_strangers_are_not_taken() {
     let short = [71, 0, 10, 0, 1, 2, 3, 4, 5, 6, 7, 8, 9];
     say(&mut fabric, 1, far + 4, &short);
     assert_eq!(dropped(&fabric, 0, "undecodable"), 2);
-    // A ban is nothing that this kind carries.
+    // This record type is not valid in a tickets datagram.
     say(&mut fabric, 1, far + 5, &Record::PullMeta.bytes());
     assert_eq!(dropped(&fabric, 0, "undecodable"), 3);
     let beat = TicketsDigest { epoch: u64::MAX, sums: [1; 3], answer: false };
@@ -353,7 +353,7 @@ fn secrets_of_other_epochs_too_many_and_of_strangers_are_not_taken() {
     say_as(&mut fabric, stranger, 1, 1, &row(now, 9));
     assert_eq!(*set(&fabric, 0), *before);
 
-    // A member may send many; they are bounded.
+    // A member may send many keys, but only a bounded number are kept.
     for number in 0..200u8 {
         say(&mut fabric, 1, far + 100 + u64::from(number), &row(now, number));
     }
@@ -366,8 +366,8 @@ fn secrets_of_other_epochs_too_many_and_of_strangers_are_not_taken() {
     fabric.until("one secret seals", 15 * SECOND, one_seals);
 }
 
-/// Real nodes: what one sealed, another opens, even when the first is dead; and no disk has a
-/// secret.
+/// With real nodes, one node decrypts another's ticket even after the issuer dies, and no key is
+/// written to disk.
 #[test]
 fn a_ticket_of_one_real_node_opens_on_another_and_no_secret_is_on_disk() {
     let home = tempfile::tempdir().unwrap();

@@ -1,5 +1,5 @@
-//! Push/pull between nodes of two versions: opened, translated for the receiver, and sealed
-//! again.
+//! Translates push/pull streams between versions: frames are decrypted, converted for the receiver,
+//! and re-encrypted.
 
 use tidegate::cluster::transport::keyring::Keyring;
 use tidegate::cluster::wire::Kind;
@@ -11,13 +11,14 @@ use crate::versions::{NodeVersion, translate};
 #[derive(Debug, Default)]
 pub(crate) struct StreamTranslator {
     hellos: Vec<StreamHello>,
-    /// The caller's and the called's: as they are opened, and as they are sealed again.
+    /// The caller's and callee's stream halves, for decrypting and for re-encrypting.
     halves: Option<[[StreamHalf; 2]; 2]>,
 }
 
 impl StreamTranslator {
-    /// Bytes of the caller, or of the called, for the `versions` of sender and receiver. Whole
-    /// hellos and frames: so machines write them.
+    /// Translates bytes from the caller, or from the callee if `called`, between the `versions` of
+    /// the sender and receiver. The bytes must be complete hellos and frames, as machines write
+    /// them.
     pub(crate) fn translate(
         &mut self,
         called: bool,
@@ -37,7 +38,7 @@ impl StreamTranslator {
         let half = usize::from(called);
         let (mut rest, mut out) = (bytes, Vec::new());
         while !rest.is_empty() {
-            // Sealed by other keys than the fabric's: it is not ours to change.
+            // The frame is not encrypted with the fabric's keys, so pass it through unchanged.
             let Ok(Some((frame, length))) = opened[half].take(rest) else { return bytes.to_vec() };
             let records = translate(versions, Kind::PushPull, &frame.records);
             sealed[half].put(frame.more, &records, &mut out);

@@ -1,6 +1,5 @@
-//! Versions in one cluster: what c80ac89, the first that was released, reads and writes, written
-//! down a second time beside the product's own code; and a version to come, which sends more of
-//! everything.
+//! Emulates other versions in a cluster: an independent implementation of the wire format of
+//! c80ac89, the first release, and a future version that extends every record.
 
 use std::cell::Cell;
 
@@ -14,16 +13,16 @@ use tidegate::cluster::wire::{Kind, MAX_PAYLOAD};
 /// The version by which a node reads and writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum NodeVersion {
-    /// As c80ac89: neither more nor less.
+    /// Exactly the format of c80ac89.
     Released,
-    /// As the code at hand.
+    /// The current code.
     #[default]
     Today,
-    /// With fields behind the last ones, and records of a type that no other version knows.
+    /// Appends extra fields, and sends a record type that no other version knows.
     Tomorrow,
 }
 
-/// One of each, in turn.
+/// All three versions, assigned to hosts in turn.
 pub(crate) const SEVERAL: &[NodeVersion] =
     &[NodeVersion::Released, NodeVersion::Tomorrow, NodeVersion::Today];
 
@@ -44,8 +43,8 @@ pub(crate) fn of_several_versions(test: impl FnOnce()) {
     MIXED.set(false);
 }
 
-/// A payload as the receiver gets to read it, by the versions of sender and receiver. Bytes that
-/// c80ac89 could not write or read fail the test.
+/// Converts a payload to what the receiver reads, given the versions of the sender and receiver.
+/// Fails the test on bytes that c80ac89 could not write or read.
 pub(crate) fn translate(
     [sender, receiver]: [NodeVersion; 2],
     kind: Kind,
@@ -67,7 +66,7 @@ fn as_released(kind: Kind, payload: &[u8]) -> Vec<u8> {
     read.unwrap_or_else(|| panic!("c80ac89 does not read this {kind:?}: {}", hex(payload)))
 }
 
-/// A payload that would not fit is sent as today.
+/// Extends a payload like a future version. It is left unchanged if the result would not fit.
 fn as_later(kind: Kind, payload: &[u8]) -> Vec<u8> {
     let longer = |part: &[u8], _: &str| Some([part, MORE].concat());
     let (sent, most) = match kind {
@@ -91,7 +90,7 @@ fn later_records(payload: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Of each record that c80ac89 knows, the fields that it knows.
+/// Keeps only the records and fields that c80ac89 knows.
 fn released_records(payload: &[u8]) -> Option<Vec<u8>> {
     let mut out = Vec::new();
     for (number, body) in split(payload)? {
@@ -118,10 +117,11 @@ fn put(out: &mut Vec<u8>, number: u8, body: &[u8]) {
     out.extend_from_slice(body);
 }
 
-/// Changes a part of a message, by its shape.
+/// Transforms one part of a message, given its shape.
 type Part<'a> = &'a dyn Fn(&[u8], &str) -> Option<Vec<u8>>;
 
-/// foca's message: its header and members changed by `part`, and what it spreads by `item`.
+/// Transforms a foca message: `part` applies to its header and members, and `item` to its
+/// broadcasts.
 fn message(
     payload: &[u8],
     part: Part<'_>,
@@ -151,7 +151,7 @@ fn message(
     while let Some((length, tail)) = rest.split_first_chunk::<2>() {
         let (body, tail) = tail.split_at_checked(u16::from_be_bytes(*length).into())?;
         let body = item(body)?;
-        // An item of a type that is not known is none.
+        // Drop items of unknown types.
         if !body.is_empty() {
             out.extend_from_slice(&(body.len() as u16).to_be_bytes());
             out.extend_from_slice(&body);
@@ -161,7 +161,7 @@ fn message(
     Some(out)
 }
 
-/// What c80ac89 reads of `body` when it expects `shape`; `None` when it refuses it.
+/// The part of `body` that c80ac89 reads as `shape`, or `None` if it would reject the body.
 fn released_part(body: &[u8], shape: &str) -> Option<Vec<u8>> {
     let shape = shape.replace('M', META).replace('S', STAMP).replace('I', IDENTITY);
     let shape = shape.replace('A', ADDRESS).replace('C', COUNTS).replace('R', REPORT);
@@ -170,8 +170,8 @@ fn released_part(body: &[u8], shape: &str) -> Option<Vec<u8>> {
     Some(body[..body.len() - rest.len()].to_vec())
 }
 
-/// Reads by a shape: `n` a number, `b` a byte, `o` 0 or 1, `f` and `d` four and eight bytes,
-/// `t` a text or bytes, `?(…)` perhaps, `*(…)` a list, `<…|…>` a variant.
+/// Consumes bytes according to a shape: `n` is a number, `b` a byte, `o` 0 or 1, `f` and `d` four
+/// and eight bytes, `t` a string or bytes, `?(…)` an option, `*(…)` a list, and `<…|…>` an enum.
 fn walk(shape: &str, rest: &mut &[u8]) -> Option<()> {
     let mut at = 0;
     while let Some(what) = shape[at..].chars().next() {
@@ -224,7 +224,7 @@ fn end(shape: &str, open: char, shut: char) -> usize {
     shape.char_indices().find(ends).expect("it ends").0
 }
 
-/// Alternatives, of which each may have some itself.
+/// Splits a shape into its top-level alternatives, which may be nested.
 fn variants(shape: &str) -> Vec<&str> {
     let mut depth = 0;
     let between = |c: char| {
@@ -234,7 +234,7 @@ fn variants(shape: &str) -> Vec<&str> {
     shape.split(between).collect()
 }
 
-/// bincode's: one byte, or a mark and two, four or eight.
+/// Reads a bincode varint: one byte, or a marker followed by 2, 4 or 8 bytes.
 fn number(rest: &mut &[u8]) -> Option<u64> {
     let (first, tail) = rest.split_first()?;
     let length = match first {

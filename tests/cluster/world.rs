@@ -1,5 +1,5 @@
-//! A limit under load in virtual time: the real limiter and the real gossip machines, clients that
-//! connect as a scenario has it, and beside them one central bucket with the same arrivals.
+//! A limit under load in virtual time, with the real limiter and gossip machines. A central
+//! reference bucket receives the same arrivals for comparison.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -18,11 +18,11 @@ use crate::fabric::{EPOCH_MS, Fabric, Links};
 
 /// The client that all scenarios with one key use.
 pub(crate) const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
-/// The limit that the figures of the design are for: 1000/s with a burst of 200.
+/// The reference limit for the documented figures: 1000/s with a burst of 200.
 pub(crate) const RATE: f64 = 1000.0;
 pub(crate) const BURST: f64 = 200.0;
 
-/// Between two rounds of arrivals.
+/// Interval between rounds of arrivals.
 const STEP: Duration = Duration::from_micros(500);
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -49,7 +49,7 @@ pub(crate) struct World {
     /// Admitted and arrived, by node, since the last call of [`World::counts`].
     counts: Vec<(u64, u64)>,
     refused: u64,
-    /// Refused though the central bucket would have admitted that many.
+    /// Rejections by the central reference bucket.
     central_refused: u64,
     arrived: u64,
     due: Vec<f64>,
@@ -72,13 +72,13 @@ pub(crate) struct Counts {
 }
 
 impl Counts {
-    /// Share of the arrivals that were refused and would not have been by one central bucket.
+    /// The fraction of arrivals that were rejected beyond the central bucket's rejections.
     pub(crate) fn falsely_refused(&self) -> f64 {
         self.refused.saturating_sub(self.central_refused) as f64 / self.arrived.max(1) as f64
     }
 
-    /// Jain's index of fairness between nodes with arrivals (Jain, Chiu, Hawe 1984): of what each
-    /// admitted over its max-min fair share of what all admitted.
+    /// Jain's fairness index (Jain, Chiu, Hawe 1984) over the nodes with arrivals. Each node's
+    /// admissions are taken relative to its max-min fair share of all admissions.
     pub(crate) fn jain(&self) -> f64 {
         let mut arrived: Vec<(u64, u64)> =
             self.by_node.iter().copied().filter(|(_, arrived)| *arrived > 0).collect();
@@ -97,8 +97,8 @@ impl Counts {
 }
 
 impl World {
-    /// `nodes` nodes of one view that share `plan`, two quiet seconds after they met; `change`
-    /// changes the fabric before any node starts.
+    /// Starts `nodes` nodes that share `plan`, and idles for two seconds after they converge.
+    /// `change` adjusts the fabric before any node starts.
     pub(crate) fn new(
         seed: u64,
         links: Links,
@@ -119,7 +119,7 @@ impl World {
         fabric.run(2 * SECOND);
         let unix_ms = EPOCH_MS + (fabric.now - fabric.began).as_millis() as u64;
         let central = Limiter::new(plan.clone(), 7, 7, ClockOrigin { at: fabric.now, unix_ms });
-        // Nodes do not get their arrivals in step.
+        // Stagger the nodes' arrivals.
         let due = (0..nodes).map(|_| fabric.rng.random_range(0.0..1.0)).collect();
         World {
             central,
@@ -137,7 +137,7 @@ impl World {
         }
     }
 
-    /// One more node, which starts now and is waited for.
+    /// Starts one more node, and waits for it to join.
     pub(crate) fn join(&mut self) -> usize {
         let late = self.fabric.host();
         self.counts.push((0, 0));
@@ -147,7 +147,7 @@ impl World {
         late
     }
 
-    /// The owner of the one client's key.
+    /// The owner of the test client's key.
     pub(crate) fn owner(&self) -> usize {
         let living = self.fabric.living();
         let limiter = self.fabric.hosts[living[0]].limiter.as_ref().expect("a limit");
@@ -207,8 +207,8 @@ impl World {
         }
     }
 
-    /// Goes on for `time`, with `demand[n]` connections a second at node n, unevenly. Connections
-    /// to a dead node are not counted.
+    /// Runs for `time`, with `demand[n]` irregularly spaced connections per second at node n.
+    /// Connections to a dead node are not counted.
     pub(crate) fn run(&mut self, time: Duration, demand: &[f64]) {
         let end = self.fabric.now + time;
         while self.fabric.now < end {
@@ -239,7 +239,7 @@ impl World {
         counts
     }
 
-    /// Most admissions in any `window`, since the beginning.
+    /// The highest number of admissions in any sliding `window` so far.
     pub(crate) fn most_in(&self, window: Duration) -> u64 {
         let window = window.as_millis() as usize;
         let (mut sum, mut most) = (0u64, 0);
@@ -253,7 +253,7 @@ impl World {
         most
     }
 
-    /// Most admissions in any window of this length as the wall clock cuts them.
+    /// The highest number of admissions in any `window` aligned to the wall clock.
     pub(crate) fn fullest_window(&self, window: Duration) -> u64 {
         let window = window.as_millis() as u64;
         let began = EPOCH_MS + (self.began - self.fabric.began).as_millis() as u64;
@@ -264,7 +264,7 @@ impl World {
         windows.into_values().max().unwrap_or(0)
     }
 
-    /// By how much the worst second, and the worst ten, are above what one bucket lets in.
+    /// The overshoot in the worst 1 s and 10 s, relative to what a single bucket admits.
     pub(crate) fn overshoot(&self, rate: f64, burst: f64) -> (f64, f64) {
         let over = |seconds: u64| {
             let most = self.most_in(Duration::from_secs(seconds)) as f64;
@@ -273,7 +273,7 @@ impl World {
         (over(1), over(10))
     }
 
-    /// Datagrams of limits and their rows sent so far, by all nodes.
+    /// The number of limit rows sent so far by all nodes.
     pub(crate) fn rows_sent(&self) -> u64 {
         let counted = |host: usize| self.fabric.machine(host).limit_sync().totals;
         let living = self.fabric.living().into_iter();
@@ -289,7 +289,7 @@ pub(crate) fn even(nodes: usize, all: f64) -> Vec<f64> {
     vec![all / nodes as f64; nodes]
 }
 
-/// Nine tenths of it at the first node.
+/// Sends 90% of the demand to the first node.
 pub(crate) fn skewed(nodes: usize, all: f64) -> Vec<f64> {
     let mut demand = vec![all / 10.0 / (nodes - 1) as f64; nodes];
     demand[0] = all * 0.9;

@@ -108,11 +108,10 @@ impl Spot {
     }
 }
 
-/// Spreads keys over the sets by strongly universal multiply-shift hashing (M. Dietzfelbinger,
-/// *Universal hashing and k-wise independent random variables via integer arithmetic without
-/// primes*, 1996). Without the secret factors, nobody can find keys that share a set more often
-/// than by chance. Keys are already SipHashes, so this matters only if a client knows the cluster's
-/// salt.
+/// Spreads keys by strongly universal multiply-shift hashing (M. Dietzfelbinger, *Universal hashing
+/// and k-wise independent random variables via integer arithmetic without primes*, 1996). Without
+/// the secret factors, nobody can find keys that share a set more often than by chance. Keys are
+/// already SipHashes, so this matters only if a client knows the cluster's salt.
 #[derive(Debug)]
 struct Spread {
     factor: u128,

@@ -1,4 +1,4 @@
-//! One of everything that is sent and saved.
+//! A sample of everything that is sent or saved.
 
 use foca::{Member, State};
 use tidegate::base::{Actor, BootId, NodeId};
@@ -303,7 +303,7 @@ fn usage_records() -> UsageRecords {
 
 /// The state of a node: two peers, and overrides of every kind.
 pub(super) fn saved() -> SavedState {
-    // So far ahead that nothing of it is forgotten, whenever it is read.
+    // The time is far in the future, so that nothing has expired when the sample is read.
     let peers = [peer(), own()].map(|peer| (peer.address, FAR_MS)).into();
     let bans = [Some(true), None].map(|cut| OverrideRow::Ban(ban(cut)));
     let drains = [Some(7), None].map(|mark| OverrideRow::Drain(drain(mark)));
