@@ -106,7 +106,8 @@ pub trait LevelSink: Send + Sync {
     /// The spec of `limit`, with ticks counted from `start`. `None` if this node lacks the limit.
     fn limit_spec(&self, limit: LimitId, start: Instant) -> Option<LimitSpec>;
 
-    /// Sets whether any peer is running. Unlike the cluster size, this includes peers that are leaving.
+    /// Sets whether any peer is running. Unlike the cluster size, this includes peers that are
+    /// leaving.
     #[doc(hidden)]
     fn set_has_peers(&self, _has_peers: bool) {}
 

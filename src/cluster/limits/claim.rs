@@ -1,8 +1,8 @@
 //! This node's pending exchange with the owners of one key of an exact limit.
 //!
-//! A claim exists while requests wait for tokens, hold tokens, or have been admitted without both owners
-//! knowing. Each message carries the claim's complete state, so it can be repeated or sent to another
-//! node without counting anything twice.
+//! A claim exists while requests wait for tokens, hold tokens, or have been admitted without both
+//! owners knowing. Each message carries the claim's complete state, so it can be repeated or sent
+//! to another node without counting anything twice.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -180,8 +180,8 @@ impl Claim {
         }
     }
 
-    /// Applies the response of `node`, in which the key has `level` tokens left. Returns the replies
-    /// for the waiting requests that it decides.
+    /// Applies the response of `node`, in which the key has `level` tokens left. Returns the
+    /// replies for the waiting requests that it decides.
     pub(super) fn record_grant(
         &mut self,
         now: Instant,

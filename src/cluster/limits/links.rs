@@ -1,8 +1,8 @@
 //! Reliable requests to peers over datagrams.
 //!
-//! A request is retransmitted until its response arrives. Retransmissions also travel through a third
-//! node, so one broken link does not make a peer look dead. A peer that responds on no route for
-//! [`Links::timeout`] becomes unresponsive, and its pending requests fail.
+//! A request is retransmitted until its response arrives. Retransmissions also travel through a
+//! third node, so one broken link does not make a peer look dead. A peer that responds on no route
+//! for [`Links::timeout`] becomes unresponsive, and its pending requests fail.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -168,7 +168,8 @@ impl Links {
         self.push(actor, via, (seq, sent_at), Body::Response(response));
     }
 
-    /// Handles a message from the peer `sender`. Relayed, stale and duplicate messages yield `None`.
+    /// Handles a message from the peer `sender`. Relayed, stale and duplicate messages yield
+    /// `None`.
     pub(super) fn receive(
         &mut self,
         now: Instant,

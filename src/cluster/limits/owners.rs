@@ -11,8 +11,8 @@ use crate::base::{Actor, KeyHash, LimitId};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Owners {
     members: Vec<Actor>,
-    /// IDs that select a limit's owners instead of its own ID. Legacy nodes know only positional IDs,
-    /// so all nodes place keys by those while a legacy node is running.
+    /// IDs that select a limit's owners instead of its own ID. Legacy nodes know only positional
+    /// IDs, so all nodes place keys by those while a legacy node is running.
     placement: Arc<BTreeMap<LimitId, LimitId>>,
 }
 

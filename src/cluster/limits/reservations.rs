@@ -83,7 +83,8 @@ impl Reservations {
         })
     }
 
-    /// Restarts the age of all reservations. Their holders could not renew them while this node stalled.
+    /// Restarts the age of all reservations. Their holders could not renew them while this node
+    /// stalled.
     pub(super) fn renew_all(&mut self, now: Instant) {
         let all = self.active.values_mut().flat_map(BTreeMap::values_mut);
         all.for_each(|reservation| reservation.at = now);

@@ -145,7 +145,8 @@ mod tests {
 
     const SAVED_MS: u64 = 1_000_000;
 
-    /// A file in which one key has used 10 tokens of a bucket and 10 of a window that ends in a minute.
+    /// A file in which one key has used 10 tokens of a bucket and 10 of a window that ends in a
+    /// minute.
     fn file() -> Vec<u8> {
         let bucket = Algorithm::TokenBucket(Quota { rate: 0.1, burst: 100.0 });
         let window = Counts::Window { limit: 100, length: 3_600_000 }.algorithm().unwrap();

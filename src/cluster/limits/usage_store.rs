@@ -94,7 +94,8 @@ impl UsageStore {
         self.failing.load(Ordering::Relaxed)
     }
 
-    /// Writes `file` in the background. `done` is notified afterward, or dropped if the writer is stuck.
+    /// Writes `file` in the background. `done` is notified afterward, or dropped if the writer is
+    /// stuck.
     pub(in crate::cluster) fn save(&self, file: UsageFile, done: Option<oneshot::Sender<()>>) {
         self.unfinished.fetch_add(1, Ordering::Relaxed);
         if self.jobs.try_send((file, done)).is_err() {

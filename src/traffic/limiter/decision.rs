@@ -1,8 +1,9 @@
 //! The decision of one limit about one client.
 //!
-//! An optimistic limit decides from its local table. An exact limit asks the key's owner to reserve a
-//! token, and then reports whether the request used it. For an exact limit, the local table is only a
-//! cache: it supplies response headers, repeats a recent denial, and decides if no owner responds.
+//! An optimistic limit decides from its local table. An exact limit asks the key's owner to reserve
+//! a token, and then reports whether the request used it. For an exact limit, the local table is
+//! only a cache: it supplies response headers, repeats a recent denial, and decides if no owner
+//! responds.
 
 use std::time::{Duration, Instant};
 
@@ -20,8 +21,8 @@ use crate::base::KeyHash;
 use crate::traffic::cluster_api::{TokenOutcome, TokenUse, UsageReport};
 use crate::traffic::plan::Consistency;
 
-/// How long an owner's denial is repeated without another query, in milliseconds. The cached level can
-/// be too low, for example after a partition heals, so it is not trusted for a whole window.
+/// How long an owner's denial is repeated without another query, in milliseconds. The cached level
+/// can be too low, for example after a partition heals, so it is not trusted for a whole window.
 const DENIAL_TTL: u32 = 1000;
 
 /// The decision while `on_isolated: deny` applies.
@@ -38,7 +39,8 @@ pub enum Decision {
         retry_after: Duration,
     },
     /// The key's owner must grant a token. Pass the request to
-    /// [`OwnerClient::ask`](crate::traffic::OwnerClient::ask), and the reply to [`Limiter::answered`].
+    /// [`OwnerClient::ask`](crate::traffic::OwnerClient::ask), and the reply to
+    /// [`Limiter::answered`].
     Ask(OwnerRequest),
 }
 
@@ -136,7 +138,8 @@ impl Limiter {
             }
     }
 
-    /// Queues an outcome for the cluster. Returns `false` if there is no cluster or the queue is full.
+    /// Queues an outcome for the cluster. Returns `false` if there is no cluster or the queue is
+    /// full.
     fn report_outcome(&self, token: TokenUse, report: UsageReport) -> bool {
         self.exact.get().is_some_and(|exact| exact.push(TokenOutcome { token, report }))
     }
@@ -303,7 +306,8 @@ impl LockedKey<'_> {
         }
     }
 
-    /// The report of a key that has no entry. Its total is the one that a new entry would start with.
+    /// The report of a key that has no entry. Its total is the one that a new entry would start
+    /// with.
     fn empty_report(&self) -> UsageReport {
         UsageReport {
             limit: self.limiter.plan.id,

@@ -80,8 +80,8 @@ impl Meter {
         })
     }
 
-    /// Returns the meter for `share` of the limit, where `share` is above 0. The rate, the burst and
-    /// a window's limit all shrink; the last two never fall below one token.
+    /// Returns the meter for `share` of the limit, where `share` is above 0. The rate, the burst
+    /// and a window's limit all shrink; the last two never fall below one token.
     pub fn slowed(self, share: f64) -> Self {
         Meter(match self.0 {
             Kind::Bucket(bucket) => Kind::Bucket(bucket.slowed(share)),

@@ -8,12 +8,13 @@
 //! bucket, which holds no information. If there is none, that shard alone doubles its sets. This
 //! copies 100 to 200 kB, so decisions are only briefly delayed.
 //!
-//! A shard at its full size keeps the keys that do not fit in their set in an overflow map, so no key
-//! is evicted until the table holds `max_keys` keys.
+//! A shard at its full size keeps the keys that do not fit in their set in an overflow map, so no
+//! key is evicted until the table holds `max_keys` keys.
 //!
-//! From then on, a new key evicts the **fullest** bucket in its set, but never a bucket that is emptier
-//! than its own. A flood of one-time keys therefore displaces only itself, and a key that is close to
-//! its limit stays tracked. If all buckets in the set are emptier, the new key is not tracked.
+//! From then on, a new key evicts the **fullest** bucket in its set, but never a bucket that is
+//! emptier than its own. A flood of one-time keys therefore displaces only itself, and a key that
+//! is close to its limit stays tracked. If all buckets in the set are emptier, the new key is not
+//! tracked.
 //!
 //! Totals never decrease, even across evictions. A shard remembers the highest evicted total
 //! (`base`), and new keys start from it. A returning key always maps to the same shard, so it
@@ -272,8 +273,8 @@ impl Table {
         Some((set.entry(way), evicted))
     }
 
-    /// Returns the best slot in the set of a new key, and its current occupant. The shard grows until
-    /// that slot is free or has refilled, or until the shard has its full size.
+    /// Returns the best slot in the set of a new key, and its current occupant. The shard grows
+    /// until that slot is free or has refilled, or until the shard has its full size.
     fn slot_for(
         &self,
         shard: &mut Shard,
@@ -310,7 +311,8 @@ impl Table {
         shard.base.max(self.floor.load(Ordering::Relaxed))
     }
 
-    /// Visits the keys that a dirty bit stands for, under their lock, until `visit` returns `false`.
+    /// Visits the keys that a dirty bit stands for, under their lock, until `visit` returns
+    /// `false`.
     pub(in crate::traffic) fn visit(
         &self,
         mark: usize,

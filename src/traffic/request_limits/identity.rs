@@ -1,9 +1,10 @@
 //! IDs for a list of limits that do not depend on the order of the list.
 //!
-//! Usage is stored under a limit's ID on other nodes and on disk. Every node must derive the same ID
-//! from its configuration alone, and common edits must not change it. The ID therefore covers the rule
-//! or route, the key, and the order of magnitude of the period, but not the rate. If a reload changes
-//! the ID anyway, the new limit takes over the old limit's state and remembers its ID.
+//! Usage is stored under a limit's ID on other nodes and on disk. Every node must derive the same
+//! ID from its configuration alone, and common edits must not change it. The ID therefore covers
+//! the rule or route, the key, and the order of magnitude of the period, but not the rate. If a
+//! reload changes the ID anyway, the new limit takes over the old limit's state and remembers its
+//! ID.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -69,8 +70,8 @@ fn ids_of(limit: &RequestLimit) -> Option<OtherIds> {
     limit.limiter().other_ids()
 }
 
-/// Pairs each plan with the previous limit that has the same ID, or else the same key and algorithm,
-/// or else the same key.
+/// Pairs each plan with the previous limit that has the same ID, or else the same key and
+/// algorithm, or else the same key.
 fn counterparts<'a>(
     plans: &[RequestLimitPlan],
     mut previous: Vec<&'a Arc<RequestLimit>>,

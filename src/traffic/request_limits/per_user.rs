@@ -25,8 +25,8 @@ impl RequestLimits {
         self.map_user_keys(anonymous, |limit, _| Some(limit.key_of_value(user.as_bytes())))
     }
 
-    /// Returns the keys of a failed login. User limits count it by client IP address, unless another
-    /// limit already does that.
+    /// Returns the keys of a failed login. User limits count it by client IP address, unless
+    /// another limit already does that.
     pub fn keys_for_failed_login(&self, anonymous: &RequestKeys) -> RequestKeys {
         let limits_ip = |(limit, key): (_, Option<TableKey>)| key.is_some() && is_ip_limit(limit);
         if self.limits.iter().map(|limit| &**limit).zip(anonymous.0).any(limits_ip) {
@@ -44,8 +44,8 @@ impl RequestLimits {
         self.map_user_keys(anonymous, |_, _| None)
     }
 
-    /// Checks whether a client may attempt a login, given the keys of a failed one. It takes no token
-    /// and queries no other node.
+    /// Checks whether a client may attempt a login, given the keys of a failed one. It takes no
+    /// token and queries no other node.
     ///
     /// # Errors
     /// A limit is known to be exhausted. The rejection is counted.

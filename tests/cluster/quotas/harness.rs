@@ -40,7 +40,8 @@ pub(super) struct Totals {
     pub(super) falsely_rejected: u64,
     /// Admissions beyond a quota.
     pub(super) extra: u64,
-    /// Rejections with more than 5% of every quota left, and admissions more than 3% beyond a quota.
+    /// Rejections with more than 5% of every quota left, and admissions more than 3% beyond a
+    /// quota.
     pub(super) violations: Vec<String>,
     pub(super) longest_wait: Duration,
 }

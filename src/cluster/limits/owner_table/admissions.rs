@@ -63,8 +63,8 @@ impl OwnerTable {
     }
 
     /// Reduces the shares of a key until they add up to at most its usage, and returns their sum.
-    /// The reporter that has been silent longest is refilled first, so a row has no share left by the
-    /// time it expires.
+    /// The reporter that has been silent longest is refilled first, so a row has no share left by
+    /// the time it expires.
     pub(super) fn subtract_refill(&mut self, now: TableTime, meter: &Meter, at: usize) -> f64 {
         let (first, used) = (self.heads[at].first, self.tokens_used(now, meter, at));
         let mut shares: f64 = self.rows.chain(first).map(|row| f64::from(row.share)).sum();

@@ -37,8 +37,8 @@ struct Side {
 }
 
 impl Side {
-    /// Returns this side's usage plus what only `other` has seen. Usage that has no reporter here may
-    /// already include the reporters that only `other` knows, so it offsets them.
+    /// Returns this side's usage plus what only `other` has seen. Usage that has no reporter here
+    /// may already include the reporters that only `other` knows, so it offsets them.
     fn plus(&self, other: &Side) -> f64 {
         let unattributed = (self.used - self.attributed).max(0.0);
         self.used + other.ahead + (other.exclusive - unattributed).max(0.0)
@@ -46,8 +46,8 @@ impl Side {
 }
 
 impl OwnerTable {
-    /// The keys at `positions` whose buckets need longer than `min_refill` to refill. Positions range
-    /// up to [`OwnerTable::capacity`].
+    /// The keys at `positions` whose buckets need longer than `min_refill` to refill. Positions
+    /// range up to [`OwnerTable::capacity`].
     pub fn keys_in_use(
         &self,
         now: TableTime,

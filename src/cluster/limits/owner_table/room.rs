@@ -49,8 +49,8 @@ impl OwnerTable {
 
     /// Removes keys and rows that are no longer needed from a part of the table. Call it regularly.
     pub fn sweep(&mut self, now: TableTime, meter: &Meter, nodes: usize) {
-        // A node's own count of its recent usage drains at 1/nodes of the rate. Its row must outlast
-        // that count, or its next report would be counted again.
+        // A node's own count of its recent usage drains at 1/nodes of the rate. Its row must
+        // outlast that count, or its next report would be counted again.
         let factor = if meter.refills() { nodes as u32 } else { 1 };
         let longest = duration(meter.period()).saturating_mul(factor).max(KEEP);
         for _ in 0..self.heads.len().div_ceil(ROUND) {

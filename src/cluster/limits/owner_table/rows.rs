@@ -14,8 +14,8 @@ const WANTS: u16 = 1 << 15;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Row {
     pub(super) counter: Counter,
-    /// This reporter's share of the key's usage. Refill is subtracted lazily, so the shares of a key
-    /// can add up to more than its usage.
+    /// This reporter's share of the key's usage. Refill is subtracted lazily, so the shares of a
+    /// key can add up to more than its usage.
     pub(super) share: f32,
     next: u32,
     /// The level last sent to the reporter.

@@ -1,7 +1,7 @@
 //! Translates between the IDs of a limit, and follows reloads that change them.
 //!
-//! Tables use a limit's stable ID. Legacy nodes use its position in the configuration instead, and a
-//! peer that has not reloaded yet may use its previous ID.
+//! Tables use a limit's stable ID. Legacy nodes use its position in the configuration instead, and
+//! a peer that has not reloaded yet may use its previous ID.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +27,8 @@ impl LimitSync {
         catalog.and_then(|catalog| catalog.positional.get(&limit)).copied().unwrap_or(limit)
     }
 
-    /// If the limits have been loaded or reloaded, moves usage to their current IDs and local tables.
+    /// If the limits have been loaded or reloaded, moves usage to their current IDs and local
+    /// tables.
     pub(super) fn follow_catalog(&mut self, now: Instant, levels: &dyn LevelSink) {
         let Some(catalog) = levels.catalog() else { return };
         if self.catalog.as_ref().is_some_and(|known| Arc::ptr_eq(known, &catalog)) {

@@ -1,8 +1,8 @@
 //! Tracks the peers that may have usage which this node lacks, and fetches single keys from them.
 //!
-//! After a membership change, a stall or an outage, an owner's table may be incomplete until the peers
-//! have copied their usage to it. That can take many seconds with large tables. In the meantime, the
-//! owner fetches a key from those peers before it grants any of the key's tokens.
+//! After a membership change, a stall or an outage, an owner's table may be incomplete until the
+//! peers have copied their usage to it. That can take many seconds with large tables. In the
+//! meantime, the owner fetches a key from those peers before it grants any of the key's tokens.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -167,7 +167,8 @@ impl PeerStatus {
 }
 
 impl LimitSync {
-    /// Whether the limits are loaded, and every responsive peer agrees with this node about the owners.
+    /// Whether the limits are loaded, and every responsive peer agrees with this node about the
+    /// owners.
     pub fn is_ready(&self) -> bool {
         let agrees = |(peer, status): (&Actor, &PeerStatus)| {
             !self.peers.is_responsive(*peer) || status.view == Some(self.owners.digest())

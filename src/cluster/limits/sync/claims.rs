@@ -1,5 +1,5 @@
-//! The requester's side of an exact limit: obtains tokens for this node's workers, and reports to the
-//! owners whether they were used.
+//! The requester's side of an exact limit: obtains tokens for this node's workers, and reports to
+//! the owners whether they were used.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -15,7 +15,8 @@ use crate::cluster::wire::usage::{ClaimRow, GrantRow, LimitInfo, MAX_CLAIMS, Req
 use crate::traffic::cluster_api::{TokenOutcome, TokenUse};
 use crate::traffic::{LevelSink, OwnerReply, UsageReport, UsageSource};
 
-/// How long admissions are collected before they are reported. Their reservations cover them meanwhile.
+/// How long admissions are collected before they are reported. Their reservations cover them
+/// meanwhile.
 const REPORT_DELAY: Duration = Duration::from_millis(2);
 
 #[derive(Debug, Default)]

@@ -13,8 +13,8 @@ use crate::traffic::{LevelSink, UsageSource};
 
 /// Maximum time between two runs, so that a longer gap indicates a stall.
 const HEARTBEAT: Duration = Duration::from_millis(50);
-/// A gap between runs that is treated as a stall. It is shorter than the peers' timeout, so this node
-/// notices every stall during which they may have bypassed it.
+/// A gap between runs that is treated as a stall. It is shorter than the peers' timeout, so this
+/// node notices every stall during which they may have bypassed it.
 const STALL: Duration = Duration::from_millis(130);
 /// Sustained interval between datagrams. Under more load, messages are batched instead.
 const DATAGRAM_INTERVAL: Duration = Duration::from_micros(160);
@@ -22,8 +22,8 @@ const DATAGRAM_INTERVAL: Duration = Duration::from_micros(160);
 const BURST: Duration = Duration::from_millis(30);
 
 impl LimitSync {
-    /// Sets the running peers, including those that are leaving, and whether each has sent this node a
-    /// datagram directly.
+    /// Sets the running peers, including those that are leaving, and whether each has sent this
+    /// node a datagram directly.
     pub fn set_peers(
         &mut self,
         now: Instant,

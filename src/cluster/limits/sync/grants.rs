@@ -57,8 +57,8 @@ impl LimitSync {
         Response::Grants { window_left: meter.window_left(ticks).as_millis() as u64, rows }
     }
 
-    /// Ends reservations that their holders no longer renew. If the holder is gone, its tokens count as
-    /// used, because it has probably admitted the requests.
+    /// Ends reservations that their holders no longer renew. If the holder is gone, its tokens
+    /// count as used, because it has probably admitted the requests.
     pub(super) fn expire_reservations(&mut self, now: Instant, levels: &dyn LevelSink) {
         self.reservations.forget_finished(now);
         let overdue = |(_, holder, reservation): &(LimitedKey, Actor, Reservation)| {
@@ -116,7 +116,8 @@ impl LimitSync {
         true
     }
 
-    /// Replaces the reservation of `node` with its held tokens plus the wanted tokens that are free.
+    /// Replaces the reservation of `node` with its held tokens plus the wanted tokens that are
+    /// free.
     fn reserve(
         &mut self,
         now: Instant,
@@ -158,7 +159,8 @@ impl LimitSync {
         GrantRow { granted, used: used as f32, retry: granted < claim.wanted && !denied }
     }
 
-    /// Returns the tokens that are reserved on other nodes, or `None` if this node must not grant yet.
+    /// Returns the tokens that are reserved on other nodes, or `None` if this node must not grant
+    /// yet.
     fn prepare_to_grant(
         &mut self,
         now: Instant,
@@ -178,7 +180,8 @@ impl LimitSync {
             .map(|fetched| fetched.reserved)
     }
 
-    /// If no owner has a record of the key, both were lost, and the requester's cache is the best source.
+    /// If no owner has a record of the key, both were lost, and the requester's cache is the best
+    /// source.
     fn adopt_cached_usage(
         &mut self,
         now: Instant,

@@ -1,8 +1,8 @@
 //! Copies usage to the nodes that have become owners of keys.
 //!
-//! When the owners change, every node scans its tables and queues each key for its new owners. A key
-//! leaves a queue only when the recipient has acknowledged it. Legacy nodes do not acknowledge, so they
-//! receive each key twice.
+//! When the owners change, every node scans its tables and queues each key for its new owners. A
+//! key leaves a queue only when the recipient has acknowledged it. Legacy nodes do not acknowledge,
+//! so they receive each key twice.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -16,7 +16,8 @@ use crate::cluster::wire::MAX_DATAGRAM;
 use crate::cluster::wire::usage::{MAX_RECORD_BYTES, RecordsBuilder, Request, UsageRecords};
 use crate::traffic::LevelSink;
 
-/// Delay before a legacy node receives its keys again, and the same delay on a node that is leaving.
+/// Delay before a legacy node receives its keys again, and the same delay on a node that is
+/// leaving.
 const REPEAT_AFTER: Duration = Duration::from_millis(500);
 const REPEAT_AFTER_LEAVING: Duration = Duration::from_millis(50);
 /// Keys of optimistic limits that refill sooner are not copied, because new reports replace them.
@@ -230,8 +231,9 @@ impl LimitSync {
         limit.is_some()
     }
 
-    /// Fills a record from `keys`, and returns it with the key that did not fit. A key with very many
-    /// reporters can produce several records. If the limit has no table, all keys are consumed.
+    /// Fills a record from `keys`, and returns it with the key that did not fit. A key with very
+    /// many reporters can produce several records. If the limit has no table, all keys are
+    /// consumed.
     pub(super) fn pack_keys(
         &self,
         now: Instant,

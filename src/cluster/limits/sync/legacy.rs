@@ -29,7 +29,8 @@ pub(super) struct LegacyRequest {
 }
 
 impl LimitSync {
-    /// Grants or denies a legacy node's request. There is no reply if the table has no room for the key.
+    /// Grants or denies a legacy node's request. There is no reply if the table has no room for the
+    /// key.
     pub fn receive_token_request(
         &mut self,
         now: Instant,
@@ -125,8 +126,8 @@ impl LimitSync {
         }
     }
 
-    /// Reports an admission to the key's legacy owners. The authority must reply, so that its silence
-    /// causes a failover.
+    /// Reports an admission to the key's legacy owners. The authority must reply, so that its
+    /// silence causes a failover.
     pub(super) fn report_to_legacy_owners(
         &mut self,
         now: Instant,

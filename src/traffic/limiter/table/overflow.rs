@@ -1,7 +1,7 @@
 //! Keys of one shard that do not fit in their set.
 //!
-//! Hashing fills sets unevenly: a table that holds `max_keys` keys has no slot for about 14% of them.
-//! Evicting those keys would reset their quotas, so they are kept here instead.
+//! Hashing fills sets unevenly: a table that holds `max_keys` keys has no slot for about 14% of
+//! them. Evicting those keys would reset their quotas, so they are kept here instead.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
