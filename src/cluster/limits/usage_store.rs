@@ -19,7 +19,7 @@ const TEMPORARY: &str = "usage.bin.new";
 /// A larger file is ignored. It would hold about 50 million keys.
 const MAX_SIZE: u64 = 2 << 30;
 
-/// The owner tables to write, and whom to notify afterward.
+/// The owner tables to write, and an optional completion channel.
 type Job = (UsageFile, Option<oneshot::Sender<()>>);
 
 #[derive(Debug)]
@@ -94,7 +94,8 @@ impl UsageStore {
         self.failing.load(Ordering::Relaxed)
     }
 
-    /// Writes `file` in the background. `done` is notified afterward, or dropped if the writer is stuck.
+    /// Writes `file` in the background. `done` is notified afterward, or dropped if the writer is
+    /// stuck.
     pub(in crate::cluster) fn save(&self, file: UsageFile, done: Option<oneshot::Sender<()>>) {
         self.unfinished.fetch_add(1, Ordering::Relaxed);
         if self.jobs.try_send((file, done)).is_err() {

@@ -10,8 +10,8 @@ use crate::traffic::limiter::meter::Meter;
 const MIN_REFILL: f64 = 0.001;
 
 impl OwnerTable {
-    /// Counts those of a reporter's `fresh` latest admissions that its row does not include yet, as of
-    /// `granted_at`. Returns the key if any were new.
+    /// Counts a reporter's latest `fresh` admissions as of `granted_at`, skipping any that its row
+    /// already includes. Returns the key if any were new.
     pub fn count_admissions(
         &mut self,
         (now, granted_at): (TableTime, TableTime),
@@ -63,8 +63,8 @@ impl OwnerTable {
     }
 
     /// Reduces the shares of a key until they add up to at most its usage, and returns their sum.
-    /// The reporter that has been silent longest is refilled first, so a row has no share left by the
-    /// time it expires.
+    /// The reporter that has been silent longest is refilled first, so a row has no share left by
+    /// the time it expires.
     pub(super) fn subtract_refill(&mut self, now: TableTime, meter: &Meter, at: usize) -> f64 {
         let (first, used) = (self.heads[at].first, self.tokens_used(now, meter, at));
         let mut shares: f64 = self.rows.chain(first).map(|row| f64::from(row.share)).sum();
