@@ -1,4 +1,4 @@
-//! What the documentation and the examples show is a configuration that loads, and links lead somewhere.
+//! The configurations in the documentation and the examples load, and links resolve.
 
 #[path = "configuration/kubernetes.rs"]
 mod kubernetes;
@@ -27,7 +27,7 @@ fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// Writes every file of TLS and every error page that `text` names, under `dir`.
+/// Creates under `dir` every TLS file and error page that `text` refers to.
 fn write_certificates(text: &str, dir: &Path) {
     let words = text.split(|c: char| c.is_whitespace() || "{}[],\"".contains(c));
     for file in words.map(|word| dir.join(word.trim_start_matches("./"))) {
@@ -115,7 +115,7 @@ fn every_yaml_block_is_an_example_or_a_compose_file() {
     }
 }
 
-/// Reads what `tidegate config show --file` prints of `loaded` again.
+/// Checks that the output of `tidegate config show --file` for `loaded` can be loaded again.
 fn assert_shown_alike(loaded: &Loaded, dir: &Path, page: &str) {
     for changed in [false, true] {
         let shown =
@@ -128,7 +128,7 @@ fn assert_shown_alike(loaded: &Loaded, dir: &Path, page: &str) {
     }
 }
 
-/// Loads `file` from beside the certificates that its head says how to make.
+/// Loads `file` next to the certificates that its header comment describes.
 fn with_certificates(file: &Path) -> Result<Loaded, String> {
     let dir = tempfile::tempdir().unwrap();
     for (to, name) in [("certs", "localhost"), ("certs/other", "other.example.org")] {
@@ -150,7 +150,7 @@ fn with_certificates(file: &Path) -> Result<Loaded, String> {
     Ok(loaded)
 }
 
-/// Its comments show how to go on: what they show is taken in as well.
+/// The commented-out examples in the file are tested too.
 #[test]
 fn what_packages_install_loads_as_it_is_and_with_its_examples() {
     let text = fs::read_to_string(root().join("deploy/system/lb.yaml")).unwrap();
@@ -193,8 +193,8 @@ fn every_file_in_cluster_configs_loads_and_the_nodes_agree() {
     assert!(digests.iter().all(|digest| *digest == digests[0]), "{digests:?}");
 }
 
-/// `up --build` builds for every service that says how, one after the other, and docker-compose 1.29
-/// asks the registry for an image that a service before the builder needs.
+/// `up --build` builds each service that has a `build` key in turn. docker-compose 1.29 tries to
+/// pull the image if an earlier service needs it.
 #[test]
 fn each_composition_builds_its_image_once_and_first() {
     for file in ["docker-compose.cluster.yml", "deploy/docker-compose.single.yml"] {
@@ -213,8 +213,8 @@ fn each_composition_builds_its_image_once_and_first() {
     }
 }
 
-/// That the program compiles is for its doctest to say (src/lib.rs), which has this crate's own
-/// dependencies.
+/// The doctest in `src/lib.rs` checks that the program compiles, but it uses this crate's
+/// dependencies instead of the documented ones.
 #[test]
 fn who_pastes_the_librarys_program_has_pasted_its_dependencies() {
     let page = fs::read_to_string(root().join("docs/library.md")).unwrap();

@@ -1,4 +1,4 @@
-//! deploy/kubernetes: manifests that Kubernetes takes, that fit each other, and a configuration that loads.
+//! The manifests in `deploy/kubernetes` are valid and consistent, and their configuration loads.
 
 use std::fs;
 use std::path::Path;
@@ -17,7 +17,7 @@ fn objects() -> Vec<Value> {
     for file in listed["resources"].as_array().unwrap() {
         let path = root().join("deploy/kubernetes").join(file.as_str().unwrap());
         let text = fs::read_to_string(path).unwrap();
-        // Comments before the first `---` are a document of nothing.
+        // Comments before the first `---` form an empty document.
         let all = text.split("\n---\n").map(|one| serde_yaml::from_str::<Value>(one).unwrap());
         objects.extend(all.filter(Value::is_object));
     }
@@ -28,7 +28,7 @@ fn of_kind(kind: &str) -> Value {
     objects().into_iter().find(|object| object["kind"] == kind).expect(kind)
 }
 
-/// What a schema of OpenAPI 3.0 has against a value, strictly: a field that it does not know is a fault.
+/// Validates a value against an OpenAPI 3.0 schema. Unknown fields are errors.
 fn faults(schemas: &Value, schema: &Value, value: &Value, at: &str, out: &mut Vec<String>) {
     if let Some(name) = schema["$ref"].as_str() {
         let name = name.rsplit('/').next().unwrap();
@@ -94,7 +94,7 @@ fn kubernetes_knows_every_field_of_the_manifests() {
     for object in &objects {
         assert_eq!(faults_of(object), [""; 0]);
     }
-    // And the schemas do find faults.
+    // Check that the schemas do detect errors.
     let mut wrong = of_kind("StatefulSet");
     wrong["spec"]["replicas"] = "three".into();
     wrong["spec"]["podManagementPolicy"] = "Random".into();
@@ -136,7 +136,7 @@ fn what_the_manifests_name_is_there() {
 fn the_configuration_of_the_pods_loads_and_its_drain_fits_their_grace() {
     let dir = tempfile::tempdir().unwrap();
     let text = of_kind("ConfigMap")["data"]["lb.yaml"].as_str().unwrap().to_owned();
-    // Its one path outside of the directory that is mounted.
+    // This is the only path outside the mounted directory.
     let text = text.replace("/var/lib/tidegate", &dir.path().join("state").display().to_string());
     fs::write(dir.path().join("lb.yaml"), &text).unwrap();
     fs::write(dir.path().join("token"), "secret\n").unwrap();

@@ -1,4 +1,4 @@
-//! Links between the pages lead to files that are there, and to headings that those have.
+//! Links between pages point to existing files and headings.
 
 use std::collections::HashMap;
 use std::fs;
@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use super::root;
 
-/// The lines of a page that are neither fenced nor code: number, text.
+/// The lines of a page outside code blocks, as (line number, text).
 fn prose(page: &Path) -> Vec<(usize, String)> {
     let text = fs::read_to_string(page).unwrap();
     let mut fenced = false;
@@ -43,7 +43,7 @@ fn anchor(heading: &str) -> String {
     kept.collect::<String>().to_lowercase().replace(' ', "-")
 }
 
-/// Where the links of a page lead: number of the line, target.
+/// The links of a page, as (line number, target).
 fn links(page: &Path) -> Vec<(usize, String)> {
     let mut links = Vec::new();
     for (number, line) in prose(page) {
@@ -55,7 +55,7 @@ fn links(page: &Path) -> Vec<(usize, String)> {
     links
 }
 
-/// What is wrong with a link of `page` to `target`.
+/// Returns the reason why the link from `page` to `target` is broken, if it is.
 fn fault(page: &Path, target: &str) -> Option<&'static str> {
     let (path, fragment) = target.split_once('#').unwrap_or((target, ""));
     let to = match path {

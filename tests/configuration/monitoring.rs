@@ -1,4 +1,5 @@
-//! deploy/prometheus and deploy/grafana name metrics that there are, and each alert has its place in the runbook.
+//! `deploy/prometheus` and `deploy/grafana` use only existing metrics, and the runbook covers every
+//! alert.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,7 +13,8 @@ fn read(file: &str) -> String {
     fs::read_to_string(root().join(file)).unwrap_or_else(|error| panic!("{file}: {error}"))
 }
 
-/// Metrics by docs/metrics.md, which another test holds against a node; histograms by their series.
+/// The metrics in `docs/metrics.md`, with histograms expanded to their series. Another test
+/// compares that page with a running node.
 fn metrics() -> BTreeSet<String> {
     let page = read("docs/metrics.md");
     let rows = page.lines().filter_map(|line| line.strip_prefix("| `"));

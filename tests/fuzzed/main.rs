@@ -1,6 +1,5 @@
-//! The fuzz targets without a fuzzer: every input that was worth keeping still passes, and the
-//! corpus still reaches what is behind the checks. `tests/fuzz` runs the same targets under
-//! libFuzzer.
+//! Runs the fuzz targets without a fuzzer. Every saved input must pass, and the corpus must still
+//! reach the code behind input validation. `tests/fuzz` runs the same targets under libFuzzer.
 
 #[expect(unreachable_pub, reason = "the fuzzers' crate is a library of its own")]
 #[path = "../fuzz/src/lib.rs"]
@@ -25,7 +24,7 @@ fn the_kept_corpus_passes() {
             fs::read_dir(corpus(name)).unwrap().map(|entry| entry.unwrap().path()).collect();
         assert!(!inputs.is_empty(), "{name} has no corpus");
         for input in inputs {
-            // Shown when it panics.
+            // Identifies the input if the target panics.
             println!("{}", input.display());
             take(&fs::read(&input).unwrap());
         }
@@ -56,7 +55,8 @@ fn the_corpus_is_small() {
 #[test]
 fn a_seed_of_every_kind_gets_behind_the_checks() {
     for (at, kind) in Kind::ALL.into_iter().enumerate() {
-        // Heard under seal alone, and the fuzzers speak plaintext: tests/cluster spoils it.
+        // Tickets are accepted only when encrypted, and the fuzzers use plaintext. `tests/cluster`
+        // covers corrupted ones.
         if kind == Kind::Tickets {
             assert_eq!(World::new().step(who::PEER, at as u8, &seeds::payloads(kind)[0]), 0);
             continue;

@@ -1,4 +1,4 @@
-//! What the fuzzers begin with: one of everything that is sent and saved.
+//! Seed inputs for the fuzzers: one example of every wire and file format.
 
 use std::fs;
 use std::path::Path;
@@ -47,7 +47,7 @@ pub(crate) fn of(target: &str) -> Vec<Vec<u8>> {
     }
 }
 
-/// One of every record, as `tests/cluster/released` keeps them.
+/// One example of every record, from `tests/cluster/released`.
 fn golden() -> Vec<Vec<u8>> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let released = fs::read_to_string(root.join("tests/cluster/released/wire.txt")).unwrap();
@@ -57,7 +57,7 @@ fn golden() -> Vec<Vec<u8>> {
     all
 }
 
-/// Type, length, and just as many bytes.
+/// Whether `bytes` is exactly one record: type, length and payload.
 fn one_record(bytes: &[u8]) -> bool {
     let length = bytes.get(1..3).map(|length| u16::from_be_bytes([length[0], length[1]]));
     length.is_some_and(|length| bytes.len() == 3 + usize::from(length))
@@ -73,7 +73,7 @@ fn unhex(digits: &str) -> Option<Vec<u8>> {
         .collect()
 }
 
-/// Payloads of good datagrams: not every record belongs into every kind, and the machine tells.
+/// Candidate datagram payloads. The gossip machine decides which records are valid for `kind`.
 pub(crate) fn payloads(kind: Kind) -> Vec<Vec<u8>> {
     match kind {
         Kind::Swim => messages(),
@@ -131,8 +131,8 @@ fn messages() -> Vec<Vec<u8>> {
     all
 }
 
-/// Each payload that is taken, from the member and from a stranger with time after it, each as a whole
-/// datagram, and all of them as one long conversation.
+/// Each accepted payload from the member and from an unknown node, followed by a pause; each as a
+/// raw datagram; and all of them in one long sequence.
 fn conversations() -> Vec<Vec<u8>> {
     let pause = step(who::NOBODY, 0, &[0; 40]);
     let mut all = Vec::new();
@@ -154,7 +154,7 @@ fn conversations() -> Vec<Vec<u8>> {
     all
 }
 
-/// What a client sends, and files with every kind of hash.
+/// Client credentials, and htpasswd files with every hash type.
 fn credentials() -> Vec<Vec<u8>> {
     const FILE: &str = "# staff\r\n\r\na:$2y$05$ZFIUaeNmdKoVqKJ8OAckKOf78W0m47df7TmhCG.UyH5.h2SmNSiZq\r\n\
         b:$apr1$TPJZfxPy$raeEsv2c1I3enWVb36w9S0:a note\nc:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=\n\
@@ -180,9 +180,9 @@ fn files() -> Vec<Vec<u8>> {
     blocks.chain(shipped.iter().filter_map(|path| fs::read(path).ok())).collect()
 }
 
-/// What a node saves: nothing yet; peers and overrides.
+/// State files: one empty, and one with peers and overrides.
 fn saved_states() -> Vec<Vec<u8>> {
-    // So far ahead that nothing of it is forgotten, whenever it is read.
+    // Far in the future, so that no entry has expired when the file is read.
     let (now, unix_ms) = (time::now(), 4_000_000_000_000);
     let peers = (1..=3u8).map(|last| (([10, 0, 0, last], 9090).into(), unix_ms)).collect();
     let backend = || BackendRef { rule: "web".into(), backend: "10.0.0.1:80".parse().unwrap() };
@@ -213,7 +213,7 @@ fn saved_states() -> Vec<Vec<u8>> {
     written.collect()
 }
 
-/// Whole push/pulls, called and calling, with every record that belongs into one.
+/// Complete push/pull exchanges in both directions, with every record that is valid in them.
 fn push_pulls() -> Vec<Vec<u8>> {
     let view = ViewDigest { count: 1, hash: 1, answer: false };
     let overrides = OverridesDigest { count: 1, hash: 1 };
@@ -232,7 +232,7 @@ fn push_pulls() -> Vec<Vec<u8>> {
     each.chain([called(&everything), calling, raw]).collect()
 }
 
-/// The member calls: a turn of these records and an empty one.
+/// An exchange initiated by the member: one turn with `records`, then an empty turn.
 fn called(records: &[u8]) -> Vec<u8> {
     [vec![0], piece(how::LAST, records), piece(how::LAST, &[])].concat()
 }
@@ -247,8 +247,7 @@ fn words() -> Vec<Vec<u8>> {
     words.split(' ').chain(commands).map(|word| word.as_bytes().to_vec()).collect()
 }
 
-/// A real hello out of the tests that read it, whole and in two records; and one that is all there is
-/// to it.
+/// A real ClientHello from the parser's tests, in one record and in two, and a minimal one.
 fn hellos() -> Vec<Vec<u8>> {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/net/client_hello/tests.rs");
     let text = fs::read_to_string(source).unwrap().replace("\\\n", "");
@@ -279,7 +278,7 @@ fn headers() -> Vec<Vec<u8>> {
         };
         pairs.into_iter().map(header).chain([write_local(version)])
     });
-    // One with its checksum, and one of a socket that is a file.
+    // One header with a checksum, and one for a Unix socket.
     let fixed = |family, length| [&b"\r\n\r\n\0\r\nQUIT\n\x21"[..], &[family, 0, length]].concat();
     let summed = [fixed(0, 7), vec![3, 0, 4, 0x3e, 0xc9, 0x89, 0x4e]].concat();
     let unix = [fixed(0x31, 216), vec![b'/'; 216]].concat();

@@ -1,4 +1,4 @@
-//! Certificates are changed while a node runs, and bad files change nothing.
+//! Certificates can be replaced at run time, and invalid files have no effect.
 
 use std::fs;
 use std::path::Path;
@@ -16,7 +16,7 @@ pub(crate) fn self_signed(name: &str) -> (String, String) {
     (made.cert.pem(), made.signing_key.serialize_pem())
 }
 
-/// A node with a rule at port 8443 that shows a certificate for `one`, whose files are in `dir`.
+/// Starts a node with a rule on port 8443 that presents a certificate for `one`, stored in `dir`.
 pub(crate) async fn start(dir: &Path, backend: &Backend) -> World {
     let (cert, key) = self_signed("one");
     fs::write(dir.join("a.crt"), cert).unwrap();
@@ -36,7 +36,7 @@ fn rules(host: &str, dir: &Path, backend: &Backend, more: &str) -> String {
     )
 }
 
-/// The name in the certificate that is shown.
+/// The name in the certificate that the node presents.
 fn shown(node: &Node) -> String {
     let plan = node.plan();
     let Some(TlsMode::Terminate(tls)) = plan.rules[0].tls.as_ref().map(|tls| &tls.mode) else {
@@ -104,7 +104,7 @@ async fn a_fault_elsewhere_stops_no_rotation() {
     assert_eq!(world.node.reload_certificates().await, Reload::Applied);
     assert_eq!(shown(&world.node), "three");
 
-    // A good file is taken with the files it names, and what was wrong with them is over.
+    // Applying a valid configuration also loads the files it refers to and clears their errors.
     fs::write(dir.path().join("a.key"), "").unwrap();
     assert_eq!(world.reload(&text("")).await, Reload::Refused);
     assert!(fault(&world).await.is_some());

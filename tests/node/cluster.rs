@@ -51,7 +51,7 @@ async fn one_limit_is_shared_by_all_nodes() {
     let limit = "rate_limit: { type: fixed_window, limit: 30, window: \"1h\" }";
     let nodes = three(&format!("backends: [\"{}\"], {limit}", backend.address)).await;
 
-    // Spent at the first node alone, the others learn of it and refuse as well.
+    // The limit is used up on the first node. The other nodes learn of it and reject clients too.
     let mut admitted = 0;
     for _ in 0..40 {
         admitted += usize::from(served(nodes[0].at(8001)).await);
@@ -70,7 +70,8 @@ async fn one_limit_is_shared_by_all_nodes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_strict_limit_is_one_bucket_on_whichever_node() {
     let backend = Backend::echo().await;
-    // By itself strict, as five are fewer than four for each node; none comes back in time.
+    // The limit is strict automatically, because 5 is less than 4 per node. No token is refilled
+    // during the test.
     let limit = "rate_limit: { type: token_bucket, limit: 5, window: \"1h\" }";
     let nodes = three(&format!("backends: [\"{}\"], {limit}", backend.address)).await;
     let mut admitted = 0;
@@ -91,7 +92,7 @@ async fn every_node_shows_every_nodes_vote() {
     drop(backend);
     for node in &nodes {
         until("three say down", || all_say(node, "down")).await;
-        // That a backend dies, seen by one node a moment before the others, makes no node ill.
+        // A node stays ready even if it detects a backend failure before the other nodes do.
         assert_eq!(node.node.ready(), Ok(()));
     }
 }
@@ -142,7 +143,7 @@ async fn the_least_loaded_backend_is_the_least_loaded_of_all_nodes() {
     let rule = format!("balance: least_connections, backends: [\"{a}\", \"{b}\"]");
     let nodes = three(&rule).await;
     let mut held = Vec::new();
-    // One after the other at another node: alone, each would begin with the same backend.
+    // Connect to the nodes in turn. Without shared state, each would start with the same backend.
     for count in 1..=6_u64 {
         let node = &nodes[count as usize % 3];
         let mut caller = Caller::connect(node.at(8001)).await.unwrap();
@@ -247,7 +248,7 @@ async fn a_node_that_leaves_is_shown_as_left() {
     }
 }
 
-/// Callers that are served, over all nodes in turn, until `tries` have come.
+/// Makes `tries` connections to the nodes in turn, and returns the callers that were served.
 async fn callers(nodes: &[World], tries: usize) -> Vec<Caller> {
     let mut served = Vec::new();
     for n in 0..tries {
@@ -274,7 +275,7 @@ async fn caps_are_shared_by_all_nodes_and_a_place_that_comes_free_is_free_everyw
         for n in 0..9 {
             drop(served.remove(0));
             let node = &nodes[n % 3];
-            // The proxy sees the end a moment after the client has gone.
+            // The proxy detects the disconnect after a short delay.
             let next = tokio::time::timeout(SOON, async {
                 loop {
                     if let Some(caller) = callers(std::slice::from_ref(node), 1).await.pop() {
@@ -310,7 +311,7 @@ async fn a_connection_that_waits_for_a_full_backend_gets_the_place_that_another_
     assert!(echoes);
 }
 
-/// Bytes that come back from an echoing rule in `time`, sent as fast as they may.
+/// Sends at the maximum allowed rate, and returns the number of bytes echoed within `time`.
 async fn pumped(address: std::net::SocketAddr, warm: Duration, time: Duration) -> u64 {
     let stream = TcpStream::connect(address).await.unwrap();
     let (mut back, mut forth) = stream.into_split();
@@ -372,7 +373,7 @@ async fn a_node_and_its_peers_tell_whether_they_hear_each_other() {
         third.node == "n3" && third.failed && third.refused && third.heard_s.is_none()
     })
     .await;
-    // As that of a process that stands still: the kernel takes connections, and nobody serves them.
+    // Simulates a hung process: the kernel accepts connections, but nothing serves them.
     let _hung = std::net::TcpListener::bind((third, 9090)).unwrap();
     let links: PeerLinks = nodes[0].view("/api/v1/peers").await;
     assert!(links.absent[0].hangs && links.absent[0].fault.is_none(), "{links:?}");

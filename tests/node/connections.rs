@@ -1,4 +1,4 @@
-//! Live connections of a whole cluster, listed and ended by any node.
+//! Any node can list and close the connections of the whole cluster.
 
 use std::collections::BTreeSet;
 
@@ -44,7 +44,7 @@ async fn any_node_lists_and_ends_the_connections_of_all() {
             .map(|(name, own)| (name, own.total, own.connections.len(), own.more))
             .collect()
     };
-    // A peer is asked when its address for push/pull has come.
+    // A peer can be queried only after its push/pull address has been received.
     until("all can be asked", || async { list().await.missing.is_empty() }).await;
     let all = list().await;
     let want = [("n1", 1, 1, false), ("n2", 2, 2, false), ("n3", 3, 2, true)];
@@ -65,7 +65,7 @@ async fn any_node_lists_and_ends_the_connections_of_all() {
     let own: Connections = nodes[1].view("/api/v1/connections").await;
     assert_eq!((own.live, own.total), (2, 2));
 
-    // By its id, from a node that does not have it.
+    // Close a connection by ID, through a node that does not own it.
     let of_third = all.nodes.iter().find(|node| node.node == "n3").unwrap();
     let id = Some(of_third.answer.connections[0].id.clone());
     let one = ConnectionFilter { id, ..Default::default() };
@@ -74,7 +74,7 @@ async fn any_node_lists_and_ends_the_connections_of_all() {
     until("it is gone", || async { list().await.nodes.iter().all(|node| node.answer.total < 3) })
         .await;
 
-    // Those of one node, then those of all.
+    // Close the connections of one node, then the connections of all nodes.
     let backend = Some(backend.address.to_string());
     let all_of_it = ConnectionFilter { backend, ..Default::default() };
     let killed = client(&nodes[1]).kill_connections(&all_of_it, false).await.unwrap();

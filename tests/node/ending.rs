@@ -1,4 +1,4 @@
-//! The end of a node, in order.
+//! Graceful shutdown of a node.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Events of the whole cluster, read at any of its nodes; and views of all nodes at one.
+//! Any node serves the events of the whole cluster and the views of all nodes.
 
 use tidegate::admin::api_types::{Backends, Event, Events, FromNodes, Status};
 use tidegate::cli::certs::{self, CertsOptions};
@@ -11,7 +11,7 @@ use crate::support::SOON;
 use crate::support::backend::Backend;
 use crate::world::{World, host, until, web_rule};
 
-/// One who follows the events, at whichever node.
+/// A client that follows the event log and can switch between nodes.
 #[derive(Default)]
 struct Follower {
     next: String,
@@ -19,7 +19,7 @@ struct Follower {
 }
 
 impl Follower {
-    /// Reads on until `kind` of `subject` was told; who saw it.
+    /// Reads until an event of `kind` for `subject` arrives. Returns the nodes that observed it.
     async fn hears(&mut self, node: &World, kind: &str, subject: &str) -> Vec<String> {
         let heard = async {
             loop {
@@ -66,18 +66,19 @@ async fn what_happens_in_a_cluster_is_told_once_at_whichever_node_it_is_read() {
     let mut follower = Follower::default();
     follower.hears(&nodes[0], "node_started", "n3").await;
 
-    // A ban holds on all nodes, and is one event; read at another node than it was ordered at.
+    // A ban applies on all nodes but is a single event. Issue it on one node and read it on
+    // another.
     post(&nodes[1], "/api/v1/bans", r#"{"client": "203.0.113.7", "for": "10m"}"#).await;
     assert_eq!(follower.hears(&nodes[0], "client_banned", "203.0.113.7").await, ["n2"]);
     post(&nodes[0], "/api/v1/bans/lift", r#"{"client": "203.0.113.7"}"#).await;
     follower.hears(&nodes[2], "client_unbanned", "203.0.113.7").await;
 
-    // What all see by themselves is one as well.
+    // A change that every node detects independently is also a single event.
     drop(backend);
     let subject = format!("web/{address}");
     assert!(!follower.hears(&nodes[2], "backend_down", &subject).await.is_empty());
 
-    // A node that ends in order, and the follower goes on at another one.
+    // A node shuts down gracefully, and the follower continues on another node.
     let last = nodes.pop().unwrap();
     last.node.drain().await;
     drop(last);
@@ -97,7 +98,7 @@ async fn what_happens_in_a_cluster_is_told_once_at_whichever_node_it_is_read() {
         assert_eq!(follower.count(kind, subject), 1, "{kind}: {:?}", follower.told);
     }
 
-    // Whoever reads it all later finds the same, and by kind what was asked for.
+    // A later query returns the same events, filtered by kind.
     let all: Events = nodes[1].view("/api/v1/events?kind=client_banned,node_left").await;
     let kinds: Vec<&str> = all.events.iter().map(|event| &*event.kind).collect();
     assert_eq!(kinds, ["client_banned", "node_left"]);
@@ -106,7 +107,7 @@ async fn what_happens_in_a_cluster_is_told_once_at_whichever_node_it_is_read() {
 #[tokio::test(flavor = "multi_thread")]
 async fn who_follows_a_node_hears_from_it_that_it_ends() {
     let host = host();
-    // Whichever comes first, the question or the end.
+    // The result must not depend on whether the request or the shutdown comes first.
     let text = web_rule(host, "backends: [\"127.0.0.1:1\"]") + "drain_delay: 1s\n";
     let node = World::start(host, &text).await;
     let mut follower = Follower::default();
@@ -177,7 +178,7 @@ async fn every_view_of_every_node_is_shown_at_any_of_them() {
     let all: FromNodes<Backends> = nodes[0].view("/api/v1/backends?nodes=all").await;
     assert!(all.nodes.len() == 3 && all.nodes.iter().all(|of| of.answer.backends.len() == 1));
 
-    // One that died is said to be missing until the others know that it failed.
+    // A crashed node is reported as missing until the other nodes declare it failed.
     drop(nodes.pop());
     let all: FromNodes<Status> = nodes[0].view("/api/v1/status?nodes=all").await;
     let missing: Vec<&str> = all.missing.iter().map(|of| &*of.node).collect();

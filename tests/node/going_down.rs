@@ -1,4 +1,4 @@
-//! What becomes of live connections when the checks find their backend down.
+//! The effect on open connections when health checks mark their backend down.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::support::SOON;
 use crate::support::backend::Backend;
 use crate::world::{Caller, World, host, until};
 
-/// Answers checks on a port of its own, as long as `well` says so.
+/// Passes health checks on a separate port while `well` is true.
 async fn checked(well: &Arc<AtomicBool>) -> Backend {
     let well = Arc::clone(well);
     Backend::start(move |mut stream| {
@@ -67,7 +67,7 @@ async fn sessions_of_a_backend_that_goes_down_are_reset_where_the_rule_says_so()
     until("it is told", || async { ended(&world, "down_cut").await == 1 }).await;
     assert!(kept.echoes().await, "the other rule keeps its sessions");
 
-    // A session with the backend that has come back is not cut by what was before.
+    // The earlier outage does not close a session with the recovered backend.
     well.store(true, Relaxed);
     let served = || async { crate::world::served(world.at(8002)).await };
     until("it serves again", served).await;
@@ -76,7 +76,7 @@ async fn sessions_of_a_backend_that_goes_down_are_reset_where_the_rule_says_so()
     assert_eq!(ended(&world, "down_cut").await, 1);
 }
 
-/// One request gets its answer in part, the other one nothing yet.
+/// One request has received a partial response, and the other has received nothing.
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_under_way_are_reset_and_logged_as_such() {
     let well = Arc::new(AtomicBool::new(true));

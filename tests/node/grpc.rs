@@ -1,4 +1,4 @@
-//! The example of gRPC in the manual, with servers and a client of `tonic`.
+//! The manual's gRPC example, with `tonic` servers and a `tonic` client.
 
 use std::sync::atomic::Ordering::SeqCst;
 

@@ -1,4 +1,4 @@
-//! Sealed gossip on real nodes: keys are changed while they run, and a bad file changes nothing.
+//! Encrypted gossip: keys can be rotated at run time, and an invalid key file has no effect.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -60,7 +60,7 @@ impl Sealed {
         }
     }
 
-    /// One step of a rotation: made on the first machine, copied to the others.
+    /// Performs one rotation step on the first node's key file, and copies it to the other nodes.
     async fn step(&self, ids: &[u8], change: impl Fn(&Path) -> String) {
         change(&self.files[0]);
         let _ = self.nodes[0].node.reload_keys();
@@ -73,7 +73,7 @@ impl Sealed {
         self.all_show(ids).await;
     }
 
-    /// Datagrams that some node dropped because of their seal.
+    /// Reports the datagrams that any node dropped because it could not decrypt them.
     async fn dropped(&self) -> Vec<String> {
         let mut dropped = Vec::new();
         for node in &self.nodes {
@@ -109,7 +109,7 @@ async fn keys_rotate_on_running_nodes_and_no_datagram_is_lost() {
         .await;
     }
 
-    // Clients' keys are still hashed alike, by the salt that stayed.
+    // The salt is unchanged, so all nodes still hash client keys the same way.
     for _ in 0..30 {
         assert!(served(sealed.nodes[0].at(8001)).await);
     }
@@ -150,7 +150,7 @@ async fn a_bad_key_file_changes_nothing_and_is_reported() {
         let gossip = node.view::<Status>("/api/v1/status").await.gossip.unwrap();
         assert!(gossip.keys_fault.unwrap().contains(words), "{words}");
         assert_eq!(gossip.keys, [1]);
-        // The whole reload reports it as well, as it reads the file again.
+        // A full reload rereads the key file, so it reports the error too.
         let text = fs::read_to_string(&node.file).unwrap();
         assert_eq!(node.node.reload(&node.file).await, tidegate::node::Reload::Refused, "{text}");
     }

@@ -1,4 +1,4 @@
-//! Who is limited, as nodes show it.
+//! How nodes report rate-limited clients.
 
 use std::net::SocketAddr;
 
@@ -18,7 +18,7 @@ const CLIENTS: &str = "/api/v1/limits/clients";
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_two_nodes_refuse_is_one_client_at_whichever_node_is_asked() {
     let backend = Backend::echo().await;
-    // One bucket on all nodes, and nothing comes back in time.
+    // All nodes share one bucket, and no token is refilled during the test.
     let limit = "rate_limit: { limit: 3, window: \"1h\" }";
     let mut nodes = three(&format!("backends: [\"{}\"], {limit}", backend.address)).await;
     let (often, once) = ("127.0.0.2", "127.0.0.3");
@@ -47,7 +47,7 @@ async fn a_client_that_two_nodes_refuse_is_one_client_at_whichever_node_is_asked
     let network: LimitedClients = nodes[0].view(&format!("{CLIENTS}?client=127.0.0.0/8")).await;
     assert_eq!(network.clients.len(), 1);
 
-    // What one refused that died, or is cut off, is not known: that is said.
+    // The rejections of a crashed or partitioned node are unknown, and the response reports this.
     drop(nodes.pop());
     until("the third is named", || async {
         let all: LimitedClients = nodes[0].view(&format!("{CLIENTS}?nodes=all")).await;
@@ -83,7 +83,7 @@ async fn what_requests_count_by_is_shown_unless_it_is_a_credential() {
     let key = "X-Api-Key: sk_live_4eC39HqLyjWDarjtT1zdp7dc";
     assert_eq!(request(world.at(8001), key).await, "200");
     assert_eq!(request(world.at(8001), key).await, "429");
-    // The shadow would refuse the second one, and lets it pass.
+    // The shadow limit would reject the second request, but admits it.
     for key in ["a", "b"] {
         let fields = format!("X-Tenant: acme\r\nX-Api-Key: {key}");
         assert_eq!(request(world.at(8001), &fields).await, "200");
@@ -100,7 +100,7 @@ async fn what_requests_count_by_is_shown_unless_it_is_a_credential() {
     assert_eq!((&*tenant.client, &*tenant.limit), ("acme", "web#2"));
     assert_eq!((tenant.refused_5m, tenant.shadow), (1, true));
 
-    // Who knows the key finds its client.
+    // A client can be looked up by its key.
     let found = format!("{CLIENTS}?client={}", key.split(' ').nth(1).unwrap());
     let [found] = &world.view::<LimitedClients>(&found).await.clients[..] else {
         panic!("{found}")

@@ -1,5 +1,5 @@
-//! Whole nodes in this process, as `tidegate run` starts them but for signals: reload, drain, and a
-//! cluster that shares a limit.
+//! Tests of complete in-process nodes, started as by `tidegate run` but without signal handling:
+//! reload, drain, and cluster-wide limits.
 
 mod access_control;
 mod certificates;

@@ -1,4 +1,4 @@
-//! Overrides on whole nodes: commanded on one, effective on the traffic of all.
+//! An override issued on one node applies to the traffic of all nodes.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
@@ -30,7 +30,7 @@ pub(crate) async fn run_command(
     Client::new(target, None).run_command(kind, &body).await.map_err(|error| error.to_string())
 }
 
-/// The text of a node's file behind its admin section; `more` goes into its cluster section.
+/// A node's configuration after the admin section. `more` is added to the cluster section.
 fn text(at: usize, hosts: &[std::net::Ipv4Addr], rule: &str, more: &str) -> String {
     let peers: Vec<String> = hosts.iter().map(|host| format!("\"{host}:9090\"")).collect();
     let host = hosts[at];
@@ -149,7 +149,7 @@ async fn a_ban_on_one_node_holds_on_all_within_a_second_and_closes_live_connecti
 #[tokio::test(flavor = "multi_thread")]
 async fn a_drained_backend_gets_no_new_connection_on_any_node_and_keeps_its_live_ones() {
     let (stays, goes) = (Backend::echo().await, Backend::echo().await);
-    // Checks would count as connections of the backend.
+    // Health checks would count as backend connections.
     let rule = format!("{}, health_check: {{ type: none }}", backends_of(&[&stays, &goes]));
     let nodes = cluster(&rule).await;
     let mut live = Vec::new();
@@ -200,7 +200,7 @@ async fn a_drain_that_cuts_ends_the_live_connections_of_that_backend_on_every_no
     let nodes = cluster(&rule).await;
     let mut live = Vec::new();
     for node in &nodes {
-        // One to each backend.
+        // Open one connection to each backend.
         for _ in 0..2 {
             let mut caller = Caller::connect(node.at(8001)).await.unwrap();
             assert!(caller.echoes().await);
@@ -221,7 +221,7 @@ async fn a_drain_that_cuts_ends_the_live_connections_of_that_backend_on_every_no
     }
     assert_eq!(left, 3, "those of the other backend go on");
 
-    // Once more, when there are new ones; and what comes back stays.
+    // Repeat with new connections. Connections to a restored backend stay open.
     run_command(&nodes[0], CommandKind::Undrain, json!({ "backend": backend })).await.unwrap();
     until("it is up again", || async { state_of(&nodes[2], &goes).await == "up" }).await;
     let mut callers = Vec::new();
@@ -233,7 +233,7 @@ async fn a_drain_that_cuts_ends_the_live_connections_of_that_backend_on_every_no
     assert_eq!(outcomes(&nodes[2], "drain_cut").await, 1, "an old cut ended a new connection");
 }
 
-/// With all backends drained none is left: that is no panic, which would use them all.
+/// Draining all backends does not trigger panic mode, which would use them all.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_drained_backend_is_not_used_in_a_panic_either() {
     let backend = Backend::echo().await;
@@ -268,7 +268,7 @@ async fn the_last_usable_backend_is_kept_on_request_and_its_loss_is_told() {
     assert!(served(world.at(8001)).await);
     assert_eq!(world.view::<Status>("/api/v1/status").await.unserved, []);
 
-    // Who does not know of it gets what is ordered.
+    // Without that safeguard in the request, the command is applied as issued.
     run_command(&world, CommandKind::Drain, json!({ "backend": last })).await.unwrap();
     assert!(!served(world.at(8001)).await);
     let unserved = world.view::<Status>("/api/v1/status").await.unserved;
@@ -319,7 +319,7 @@ async fn backends_are_added_weighed_and_removed_on_all_nodes_and_a_reload_of_tha
     let mut live = Caller::connect(nodes[0].at(8001)).await.unwrap();
     assert!(live.echoes().await);
 
-    // One that answers, and one that does not: only the first is used.
+    // Add a reachable and an unreachable backend. Only the first is used.
     let address = second.address.to_string();
     run_command(&nodes[0], CommandKind::Add, json!({ "backend": address })).await.unwrap();
     run_command(
@@ -358,7 +358,7 @@ async fn backends_are_added_weighed_and_removed_on_all_nodes_and_a_reload_of_tha
         })
         .await;
     }
-    // Removing what the file has: its live connections go on.
+    // Removing a configured backend leaves its connections open.
     run_command(&nodes[1], CommandKind::Remove, json!({ "backend": first.address.to_string() }))
         .await
         .unwrap();
@@ -372,7 +372,8 @@ async fn backends_are_added_weighed_and_removed_on_all_nodes_and_a_reload_of_tha
         .unwrap_err();
     assert!(last.contains("the last backend of web"), "{last}");
 
-    // A reload of something else leaves the overlay; one of that very backend ends it, there.
+    // An unrelated reload keeps the override. A reload that changes the backend ends it on that
+    // node.
     assert_eq!(nodes[0].reload(&file(0, one.clone(), ", idle_timeout: 5m")).await, Reload::Applied);
     assert_eq!(state_of(&nodes[0], &first).await, "gone");
     let changed = format!("backends: [{{ address: \"{}\", weight: 2 }}]", first.address);
@@ -409,13 +410,13 @@ async fn overrides_outlive_the_restart_of_one_node_and_of_all() {
         })
         .await;
     }
-    // One comes back while the other is there.
+    // One node restarts while the other is running.
     drop(second);
     let second = start(1).await;
     assert!(!served_from("127.0.0.9", second.at(8001)).await, "its first connection was let in");
     assert!(served_from("127.0.0.7", second.at(8001)).await);
 
-    // All are gone at once; the first to come back is alone.
+    // All nodes stop together, so the first to restart has no peer.
     drop(first);
     drop(second);
     let first = start(0).await;
@@ -458,7 +459,7 @@ async fn a_node_without_a_cluster_takes_the_same_commands_and_explains_refusals(
         let denied = run_command(&world, kind, body.clone()).await.unwrap_err();
         assert!(denied.contains(expected), "{body}: {denied}");
     }
-    // Of several rules, each that has it.
+    // The command applies to every rule that has the backend.
     let done = run_command(&world, CommandKind::Drain, json!({ "backend": &both })).await.unwrap();
     assert!(
         done.contains("in web, api; no other backend is available, so clients of web "),
@@ -471,7 +472,7 @@ async fn a_node_without_a_cluster_takes_the_same_commands_and_explains_refusals(
 #[tokio::test(flavor = "multi_thread")]
 async fn bans_and_drains_do_not_wait_for_a_reload_that_waits_for_its_checks() {
     let (one, other) = (Backend::echo().await, Backend::echo().await);
-    // It takes the check's connection and never answers.
+    // This listener accepts the health check's connection and never responds.
     let dumb = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let host = host();
     let web = web_rule(host, &backends_of(&[&one, &other]));
@@ -483,7 +484,7 @@ async fn bans_and_drains_do_not_wait_for_a_reload_that_waits_for_its_checks() {
     let commands = async {
         let asked = tokio::task::spawn_blocking(move || dumb.accept().unwrap());
         let _asked = timeout(SOON, asked).await.unwrap().unwrap();
-        // The first of them waits for the reload, the others do not wait for it.
+        // The first command waits for the reload, but does not block the others.
         run_command(
             &world,
             CommandKind::SetWeight,
@@ -502,7 +503,7 @@ async fn bans_and_drains_do_not_wait_for_a_reload_that_waits_for_its_checks() {
         _ = world.reload(&hangs) => panic!("the reload did not wait"),
         () = commands => {}
     }
-    // The reload is given up; what waited for it is done.
+    // The reload is abandoned, and the pending change is applied.
     until("the weight is changed", || async {
         let shown: Backends = world.view("/api/v1/backends").await;
         shown.backends.iter().any(|backend| backend.weight == 7)
@@ -511,7 +512,7 @@ async fn bans_and_drains_do_not_wait_for_a_reload_that_waits_for_its_checks() {
     assert_eq!(state_of(&world, &one).await, "drain");
 }
 
-/// The dashboard knows the address, whoever writes commands the name.
+/// The dashboard refers to a backend by address, and operators refer to it by name.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backend_of_a_name_is_drained_undrained_and_weighed_by_its_name_and_its_address() {
     let (one, other) = (Backend::echo().await, Backend::echo().await);
@@ -568,7 +569,7 @@ async fn a_server_that_a_rule_has_by_its_name_or_its_address_is_not_added_by_the
         let shown: Backends = world.view("/api/v1/backends").await;
         assert_eq!(shown.backends.len(), 1);
     }
-    // Nor is the rule itself, whatever it is called.
+    // A rule cannot be added as its own backend, under any name.
     let (host, port) = (host(), free_port(Ipv4Addr::UNSPECIFIED.into()));
     let rule = format!(
         "rules: [{{ name: web, listen: \"0.0.0.0:{port}\", {} }}]\n",
@@ -579,7 +580,7 @@ async fn a_server_that_a_rule_has_by_its_name_or_its_address_is_not_added_by_the
         let refused = run_command(&world, CommandKind::Add, json!({ "backend": itself })).await;
         assert!(refused.as_ref().is_err_and(|why| why.contains("a loop")), "{refused:?}");
     }
-    // A file may name it twice: the second one says why it has no traffic.
+    // A configuration may list a backend twice. The second entry reports why it gets no traffic.
     let host = crate::world::host();
     let twice = format!("backends: [\"{address}\", \"{name}\"]");
     let world = World::start(host, &web_rule(host, &twice)).await;

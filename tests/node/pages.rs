@@ -1,4 +1,4 @@
-//! The documentation lists all that a node shows.
+//! The documentation lists every metric and field that a node exposes.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ async fn the_page_of_metrics_lists_what_a_node_shows() {
     let backend = Backend::echo().await;
     let host = host();
     let limit = "rate_limit: { requests_per_second: 5 }";
-    // Whose certificate ends is shown where there is one.
+    // Certificate expiry is reported only if there is a certificate.
     let dir = tempfile::tempdir().unwrap();
     let (cert, key) = self_signed("localhost");
     let at = |name: &str| dir.path().join(name).display().to_string();
@@ -33,9 +33,9 @@ async fn the_page_of_metrics_lists_what_a_node_shows() {
         to = backend.address
     );
     let world = World::start(host, &rule).await;
-    // A reason is shown once a session has ended by it.
+    // A reason appears only after a session has ended with it.
     assert!(served(world.at(8001)).await);
-    // Whatever it is answered.
+    // The response to this call does not matter.
     let mut client = TcpStream::connect(world.at(8003)).await.unwrap();
     let call = b"POST / HTTP/1.1\r\nHost: a\r\nContent-Type: application/grpc\r\n\
                  Content-Length: 0\r\nConnection: close\r\n\r\n";
@@ -79,7 +79,7 @@ async fn the_page_of_metrics_lists_what_a_node_shows() {
     }
 }
 
-/// All fields of a view, by their paths.
+/// Collects the paths of all fields of a view.
 fn fields(at: &str, view: &Value, out: &mut BTreeSet<String>) {
     match view {
         Value::Object(all) => {
@@ -91,7 +91,7 @@ fn fields(at: &str, view: &Value, out: &mut BTreeSet<String>) {
         Value::Array(all) if all.iter().any(Value::is_object) => {
             all.iter().for_each(|view| fields(&format!("{at}[]"), view, out));
         }
-        // A part that is not there, or a list of nothing, has no fields to show.
+        // An absent section or an empty list has no fields.
         Value::Null if at == "gossip.state" => {}
         Value::Array(all) if ["overlay", "unserved"].contains(&at) && all.is_empty() => {}
         _ => drop(out.insert(at.to_owned())),

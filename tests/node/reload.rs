@@ -1,4 +1,4 @@
-//! Reload: everything at once, or nothing; and no live connection ends.
+//! A reload is atomic and closes no open connection.
 
 use std::net::Ipv4Addr;
 

@@ -1,4 +1,4 @@
-//! Requests whose backend is taken away while they wait for it.
+//! Requests whose backend is removed while they wait for it.
 
 use serde_json::json;
 use tidegate::admin::commands::CommandKind;

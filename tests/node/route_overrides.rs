@@ -1,4 +1,4 @@
-//! Overrides of the backends of routes: commanded on one node, effective on the requests of all.
+//! An override of a route's backends issued on one node applies to the requests of all nodes.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,11 +17,11 @@ use crate::support::SOON;
 use crate::support::backend::Backend;
 use crate::world::{World, host, until};
 
-/// Where slow requests wait.
+/// Blocks slow requests until the test releases them.
 struct Gate {
-    /// A permit for each that has come.
+    /// One permit per request that has arrived.
     come: Semaphore,
-    /// A permit for each that may be answered.
+    /// One permit per request that may complete.
     open: Semaphore,
 }
 
@@ -31,7 +31,7 @@ impl Gate {
     }
 }
 
-/// Answers every request with `name`; one for a path with `slow` in it once `gate` lets it through.
+/// Responds to every request with `name`. Requests with `slow` in the path first wait for `gate`.
 async fn named(name: &'static str, gate: &Arc<Gate>) -> Backend {
     let gate = Arc::clone(gate);
     Backend::start(move |mut stream| {
@@ -61,7 +61,7 @@ async fn head(stream: &mut TcpStream) -> Option<String> {
     Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// Sends a request, and waits for no answer.
+/// Sends a request without waiting for the response.
 async fn send(to: SocketAddr, path: &str) -> TcpStream {
     let mut client = timeout(SOON, TcpStream::connect(to)).await.unwrap().unwrap();
     let request = format!("GET {path} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n");
@@ -69,7 +69,7 @@ async fn send(to: SocketAddr, path: &str) -> TcpStream {
     client
 }
 
-/// The status of an answer, or the backend that sent it.
+/// The response status, or the name of the backend that responded.
 async fn read(mut client: TcpStream) -> String {
     let mut answer = String::new();
     timeout(SOON, client.read_to_string(&mut answer)).await.unwrap().unwrap();
@@ -78,7 +78,7 @@ async fn read(mut client: TcpStream) -> String {
     if status == "200" { body.to_owned() } else { status.to_owned() }
 }
 
-/// Who answers six requests, each once.
+/// The distinct responders to six requests.
 async fn who(to: SocketAddr, path: &str) -> Vec<String> {
     let mut names = Vec::new();
     for _ in 0..6 {
@@ -125,7 +125,7 @@ cluster: {{ node_name: "{own}", bind_addr: "{own}:9090", peers: ["{}:9090", "{}:
     all_see(&nodes).await;
     let (leaves, remains) = (goes.address.to_string(), stays.address.to_string());
 
-    // So that the slow request is at the one that goes.
+    // Force the slow request onto the backend that will be drained.
     run_command(&nodes[0], Drain, json!({ "backend": remains })).await.unwrap();
     for node in &nodes {
         until("the other is out", || async { who(node.at(8001), "/a").await == ["goes"] }).await;
@@ -154,7 +154,7 @@ cluster: {{ node_name: "{own}", bind_addr: "{own}:9090", peers: ["{}:9090", "{}:
     gate.open.add_permits(1);
     assert_eq!(read(slow).await, "goes", "a drain ended a request");
 
-    // Without a route it goes wherever it serves: there is no other for the rest.
+    // Without a route, the backend is drained everywhere. The other requests have no alternative.
     let done = run_command(&nodes[1], Drain, json!({ "backend": leaves })).await.unwrap();
     let refused = "; no other backend is available, so clients of web will be rejected";
     assert_eq!(done, format!("{leaves} is drained in web, web/a{refused}"));
@@ -215,7 +215,7 @@ cluster: {{ enabled: true, bind_addr: "{host}:9090", state_dir: "{}" }}
     assert_eq!(done, format!("{second} was added to web/a"));
     until("both serve the route", || async { who(world.at(8001), "/a").await.len() == 2 }).await;
     assert_eq!(who(world.at(8001), "/").await, ["one"]);
-    // As `backends` lists the route.
+    // Name the route the way `backends` lists it.
     let weight = json!({ "backend": first, "weight": 0, "rule": "web/a" });
     run_command(&world, SetWeight, weight).await.unwrap();
     until("one has no weight", || async { shown(&world, "web/a", &one).await == "up 0" }).await;
@@ -224,7 +224,7 @@ cluster: {{ enabled: true, bind_addr: "{host}:9090", state_dir: "{}" }}
     run_command(&world, Remove, json!({ "backend": first, "route": "a" })).await.unwrap();
     until("it is gone", || async { shown(&world, "web/a", &one).await == "gone" }).await;
 
-    // In the rule and its routes at once.
+    // One command changes both the rule and its routes.
     let done = run_command(&world, SetWeight, json!({ "backend": first, "weight": 3 })).await;
     assert_eq!(done.unwrap(), format!("{first} has weight 3 in web, web/b, web/b#2"));
     until("all of them have it", || async { shown(&world, "web/b#2", &one).await == "up 3" }).await;

@@ -1,4 +1,4 @@
-//! TLS sessions of a whole node: where they may be resumed, and that new certificates touch none.
+//! Where TLS sessions can be resumed, and that replacing certificates does not affect them.
 
 use std::fs;
 use std::path::Path;
@@ -22,8 +22,8 @@ fn write(dir: &Path, pair: &Pair) {
     fs::copy(pair.key_file(), dir.join("a.key")).unwrap();
 }
 
-/// A node with an open rule at port 8443 and one that demands certificates at 8444, both with the
-/// files of `dir`.
+/// Starts a node with an open rule on port 8443 and a rule that requires client certificates on
+/// 8444. Both use the files in `dir`.
 async fn start(dir: &Path, authority: &Authority, backend: &Backend) -> World {
     let host = host();
     let (cert, key) = (dir.join("a.crt"), dir.join("a.key"));
@@ -91,7 +91,7 @@ async fn new_certificates_are_for_new_connections_and_touch_no_live_one() {
     let mut fresh = connect(&config(), world.at(8443), NAME).await.unwrap();
     assert!(echoes(&mut fresh).await);
     assert_eq!(shown(&fresh), new.chain[0]);
-    // A session goes on though its server's certificate has changed.
+    // A session survives a change of the server certificate.
     let mut again = connect(&first, world.at(8443), NAME).await.unwrap();
     assert!(echoes(&mut again).await && echoes(&mut live).await);
     assert_eq!(again.get_ref().1.handshake_kind(), Some(HandshakeKind::Resumed));

@@ -1,4 +1,4 @@
-//! What a node runs, as it shows it.
+//! How a node reports its running configuration.
 
 use std::path::Path;
 
@@ -33,7 +33,7 @@ async fn a_node_shows_what_it_runs_with_what_operators_have_changed() {
     let backends = &read(&shown).rules[0].pool.backends;
     assert_eq!(backends.last().unwrap().address.literal(), Some(other.address));
 
-    // Two lines further down, with the same meaning.
+    // The same configuration, shifted down by two lines.
     let text = format!("# a\n# b\n{}", web_rule(host, &backends_of(&[&backend])));
     assert_eq!(world.reload(&text).await, Reload::Unchanged);
     let shown: ShownConfig = world.view("/api/v1/config").await;

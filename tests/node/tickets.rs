@@ -1,4 +1,4 @@
-//! The secrets of session tickets in `status` and in the metrics.
+//! Session ticket secrets in `status` and in the metrics.
 
 use tidegate::admin::api_types::Status;
 
@@ -11,7 +11,7 @@ async fn a_node_without_a_cluster_has_secrets_of_its_own_from_the_start() {
     let host = host();
     let world = World::start(host, &web_rule(host, &backends_of(&[&backend]))).await;
     let status: Status = world.view("/api/v1/status").await;
-    // One, and in the second half of an epoch the next one.
+    // The current secret, plus the next one in the second half of an epoch.
     assert!((1..=2).contains(&status.tickets.secrets), "{:?}", status.tickets);
     assert!(status.tickets.sealing_s.is_some() && !status.tickets.shared);
     let metrics = world.metrics().await;

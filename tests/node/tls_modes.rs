@@ -1,5 +1,4 @@
-//! `cluster-configs/tls-modes.yaml`, each of its ports driven by a client, with its backends
-//! behind.
+//! Runs `cluster-configs/tls-modes.yaml` with its backends, and tests each port with a client.
 
 use std::future::pending;
 use std::net::Ipv4Addr;
@@ -20,7 +19,7 @@ use tokio::time::timeout;
 use crate::support::SOON;
 use crate::world::host;
 
-/// The node, its backends, and the lines that the one behind PROXY headers printed.
+/// The node, its backends, and the output of the backend that receives PROXY headers.
 struct Ground {
     host: Ipv4Addr,
     dir: tempfile::TempDir,
@@ -87,7 +86,7 @@ impl Ground {
         timeout(SOON, client::run(&wanted, pending(), &|_| {})).await.unwrap().unwrap()
     }
 
-    /// The upstreams that answer a client `id` at `port`, or the reasons why none does.
+    /// The upstreams that respond to client `id` on `port`, or the failure reasons.
     async fn answers(&self, port: u16, id: Option<&str>) -> String {
         let summary = self.send_lines(port, 1, self.credentials(id, "localhost")).await;
         let mut who: Vec<_> = summary.upstreams().keys().map(String::as_str).collect();
@@ -113,7 +112,7 @@ async fn every_mode_of_the_example_serves_whom_it_should_and_refuses_the_others(
     let ground = Ground::start().await;
     let at = |port: u16| format!("{}:{port}", ground.host);
 
-    // Termination, by the first certificate and by one that another name asks for.
+    // Termination, with the default certificate and with one selected by SNI.
     assert!([at(8000), at(8001)].contains(&ground.answers(8443, None).await));
     assert!([at(8000), at(8001)].contains(&ground.answers(8444, None).await));
     let other = Credentials {
@@ -123,7 +122,7 @@ async fn every_mode_of_the_example_serves_whom_it_should_and_refuses_the_others(
     assert_eq!(ground.send_lines(8444, 1, other.clone()).await.replies(), 1);
     assert_eq!(ground.send_lines(8443, 1, other).await.replies(), 0, "only 8444 has that name");
 
-    // Re-encryption, by an authority and pinned.
+    // Re-encryption, verified by a CA and by a pin.
     assert_eq!(ground.answers(8445, None).await, at(8002));
     assert_eq!(ground.answers(8450, None).await, at(8002));
 

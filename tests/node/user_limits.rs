@@ -78,7 +78,7 @@ async fn a_rejected_request_takes_nothing_from_the_other_limit() {
     let world = with_basic_auth(&format!("{{ limit: 6, window: 1d }}, {TWO_PER_USER}")).await;
     assert_eq!(statuses(&world, 1, &[ALICE_WRONG; 3]).await, [401; 3]);
     assert_eq!(statuses(&world, 1, &[ALICE; 4]).await, [200, 200, 429, 429]);
-    // The address has one request left, and Bob keeps the one that it cannot make.
+    // The address has one request left. Bob's rejected request does not consume his own token.
     assert_eq!(statuses(&world, 1, &[BOB, BOB, ALICE_WRONG]).await, [200, 429, 429]);
     assert_eq!(statuses(&world, 2, &[BOB, BOB]).await, [200, 429]);
 }

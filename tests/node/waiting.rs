@@ -86,7 +86,7 @@ async fn a_connection_that_waits_for_a_full_backend_is_served_by_what_a_reload_o
     }
 }
 
-/// Answers each request with `name`, as many as `free` has permits for.
+/// Responds to each request with `name`. Each response requires a permit from `free`.
 pub(crate) async fn answering(name: &'static str, free: &Arc<Semaphore>) -> Backend {
     let free = Arc::clone(free);
     Backend::start(move |mut stream| {
@@ -109,7 +109,7 @@ pub(crate) async fn answering(name: &'static str, free: &Arc<Semaphore>) -> Back
     .await
 }
 
-/// The body of what is answered at `address`.
+/// Sends a request to `address` and returns the response body.
 pub(crate) async fn answer(address: SocketAddr) -> String {
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(b"GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await.unwrap();
@@ -127,7 +127,7 @@ async fn a_request_that_waits_for_a_full_backend_outlives_a_reload() {
     for (before, after, served_by) in [
         (old.clone(), new.clone(), "new"),
         (route("a", &old), route("a", &new), "new"),
-        // Its backends are no longer the rule's, but it was let in.
+        // The request was already admitted, although its backends have left the rule.
         (route("a", &old), route("b", &new), "old"),
     ] {
         let host = host();

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use crate::support::SOON;
 use crate::support::backend::Backend;
 
-/// A loopback address that no other test uses, so that ports may be what they like.
+/// A loopback address that no other test uses, so that tests can use fixed ports.
 pub(crate) fn host() -> Ipv4Addr {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let at = NEXT.fetch_add(1, Relaxed);
@@ -45,7 +45,7 @@ pub(crate) struct World {
 }
 
 impl World {
-    /// Starts a node with `rules` (and more) on `host`; its admin listens on port 9900.
+    /// Starts a node on `host` with the configuration `rest`. Its admin listener uses port 9900.
     pub(crate) async fn start(host: Ipv4Addr, rest: &str) -> World {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("lb.yaml");
@@ -69,13 +69,13 @@ impl World {
         SocketAddr::from((self.host, port))
     }
 
-    /// What the admin listener answers at `path`.
+    /// The admin API's response for `path`.
     pub(crate) async fn view<T: DeserializeOwned>(&self, path: &str) -> T {
         let target: Target = format!("http://{}:9900", self.host).parse().unwrap();
         Client::new(target, None).view::<T>(path).await.unwrap().1
     }
 
-    /// The whole of `/metrics`.
+    /// The full text of `/metrics`.
     pub(crate) async fn metrics(&self) -> String {
         let mut admin = TcpStream::connect(self.at(9900)).await.unwrap();
         let request = "GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
@@ -86,7 +86,7 @@ impl World {
     }
 }
 
-/// A client of an echoing rule.
+/// A client of a rule with an echo backend.
 pub(crate) struct Caller(TcpStream);
 
 impl Caller {
@@ -95,7 +95,7 @@ impl Caller {
         Ok(Caller(stream))
     }
 
-    /// Whether bytes come back.
+    /// Whether the connection echoes data.
     pub(crate) async fn echoes(&mut self) -> bool {
         let mut back = [0; 4];
         self.0.write_all(b"ping").await.is_ok()
@@ -103,7 +103,7 @@ impl Caller {
             && back == *b"ping"
     }
 
-    /// Sends `bytes` and waits for nothing.
+    /// Sends `bytes` without waiting for a reply.
     pub(crate) async fn send(&mut self, bytes: &[u8]) {
         self.0.write_all(bytes).await.unwrap();
     }
@@ -123,7 +123,7 @@ pub(crate) async fn served(address: SocketAddr) -> bool {
     }
 }
 
-/// Waits until `holds` does, asking every few milliseconds.
+/// Polls `holds` every few milliseconds until it returns true.
 pub(crate) async fn until<F: Future<Output = bool>>(what: &str, mut holds: impl FnMut() -> F) {
     let poll = async {
         while !holds().await {

@@ -1,5 +1,6 @@
-//! foca's messages: a header, the number of members, the members. Whatever the codec reads it can
-//! write, and the driver tells strangers from members and hears the message without harm.
+//! foca messages: a header, a member count and the members. The codec can encode whatever it
+//! decodes, and the driver distinguishes unknown senders from members and handles the message
+//! safely.
 
 use foca::Codec;
 use rand::SeedableRng;
@@ -11,7 +12,7 @@ use tidegate::cluster::membership::driver::Driver;
 
 use super::datagram::{EPOCH_MS, OWN, PEER, identity};
 
-/// Takes a message.
+/// The input is a message.
 pub fn take(message: &[u8]) {
     let mut driver = Driver::new(identity(OWN), Profile::Lan, StdRng::seed_from_u64(1));
     let mut codec = SwimCodec::new(identity(OWN));

@@ -1,13 +1,13 @@
-//! A configuration file: it loads and can be summed up, or every fault says what it is.
+//! A configuration file either loads and can be summarized, or every error has a description.
 
 use std::path::Path;
 
 use tidegate::config::{parse, summary};
 
-/// Takes a file's text.
+/// The input is the text of a file.
 pub fn take(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
-    // Files that a configuration names are sought where there are none.
+    // Resolve referenced files in a directory that does not exist.
     match parse(text, "lb.yaml", Path::new("/nonexistent")) {
         Ok(loaded) => assert!(!summary(&loaded, "lb.yaml").is_empty()),
         Err(faults) => {

@@ -1,11 +1,11 @@
-//! Names and passwords: what a client sends, and the lines of a file of users. Also the
-//! detection of key and certificate formats, and of passwords in URLs.
+//! Client credentials and htpasswd files. Also the detection of key and certificate formats, and of
+//! passwords in URLs.
 
 use tidegate::auth::{Credentials, Users};
 use tidegate::base::file_kind::FileKind;
 use tidegate::base::redact::{MASK, Syntax, redact, redact_userinfo};
 
-/// Takes the value of an `Authorization` field, or a file.
+/// The input is an `Authorization` header value or a file.
 pub fn take(bytes: &[u8]) {
     if let Some(read) = Credentials::parse(bytes) {
         assert!(

@@ -1,4 +1,4 @@
-//! Datagrams into a whole gossip machine that has a member beside it, in virtual time.
+//! Feeds datagrams to a complete gossip machine with one other member, in virtual time.
 //!
 //! An input is a sequence of steps:
 //!
@@ -6,12 +6,12 @@
 //!   | who 1 | kind 1 | length 2 | bytes …   | who 1 | kind 1 | length 2 | bytes …
 //! ```
 //!
-//! The bytes are a whole datagram, or the payload of a good one of `kind` from the member or from a
-//! stranger, so that what is behind the checks is reached as well; or time goes by, as many
-//! hundredths of a second as there are bytes.
+//! The bytes are a raw datagram, or the payload of a valid datagram of `kind` from the member or an
+//! unknown node, which reaches the code behind validation. A step can also advance time by 10 ms
+//! per byte.
 //!
-//! What must hold: every datagram is counted once, what is sent in answer is bounded, nothing from a
-//! stranger changes who is a member, and the machine never asks to be woken without end.
+//! Invariants: every datagram is counted once, replies are bounded, an unknown node cannot change
+//! the membership, and the machine never requests unbounded wakeups.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -24,36 +24,36 @@ use tidegate::cluster::transport::push_pull::StreamId;
 use tidegate::cluster::wire::records::{Challenge, Join, Meta, Record, records};
 use tidegate::cluster::wire::{Kind, MAX_DATAGRAM, MAX_PAYLOAD, PlainCodec};
 
-/// The wall clock at the beginning, milliseconds since 1970.
+/// The initial wall clock time, in milliseconds since the Unix epoch.
 pub const EPOCH_MS: u64 = 1_800_000_000_000;
 /// The machine that is fuzzed.
 pub const OWN: Actor = actor(0x0202);
-/// Its member, as the golden bytes of the wire format call it.
+/// The other member, with the IDs used in the wire format's golden files.
 pub const PEER: Actor =
     Actor { node: NodeId(0x0102_0304_0506_0708), boot: BootId::new(0x0a0b_0c0d_0e0f) };
-/// Nobody it knows.
+/// A node that the machine does not know.
 pub const STRANGER: Actor = actor(0x0303);
 
-/// Steps of one input.
+/// Maximum number of steps per input.
 const MOST_STEPS: usize = 64;
-/// Virtual time of one input at most: what is awaited longest is a suspect's end.
+/// Maximum virtual time per input. The longest timer is the suspicion timeout.
 const LONGEST: Duration = Duration::from_secs(20);
-/// Sent in answer to one datagram: views and verdicts are told in full.
+/// Maximum number of replies to one datagram. Views and verdicts are sent in full.
 const MOST_SENT: usize = 64;
-/// Wakings in a second of virtual time.
+/// Maximum number of wakeups per second of virtual time.
 const MOST_WAKINGS: u32 = 2000;
 
-/// Who a step is from, by its first byte.
+/// The sender of a step, selected by its first byte.
 pub mod who {
-    /// A whole datagram.
+    /// A raw datagram.
     pub const ANYBODY: u8 = 0;
-    /// The payload of one of the member's.
+    /// The payload of a datagram from the member.
     pub const PEER: u8 = 1;
-    /// The payload of one of a stranger's.
+    /// The payload of a datagram from an unknown node.
     pub const STRANGER: u8 = 2;
-    /// Time.
+    /// No datagram; time advances.
     pub const NOBODY: u8 = 3;
-    /// How many there are.
+    /// The number of sender values.
     pub const ALL: u8 = 4;
 }
 
@@ -61,7 +61,7 @@ const fn actor(node: u64) -> Actor {
     Actor { node: NodeId(node), boot: BootId::new(node) }
 }
 
-/// Where an actor is found.
+/// The socket address of an actor.
 pub fn address(actor: Actor) -> SocketAddr {
     let last = match actor {
         PEER => 1,
@@ -71,18 +71,18 @@ pub fn address(actor: Actor) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, last], 9090))
 }
 
-/// As an actor is known to foca.
+/// The foca identity of an actor.
 pub fn identity(actor: Actor) -> Identity {
     Identity { actor, address: address(actor), generation: EPOCH_MS }
 }
 
-/// One step of an input.
+/// Encodes one step of an input.
 pub fn step(who: u8, kind: u8, bytes: &[u8]) -> Vec<u8> {
     let length = u16::try_from(bytes.len()).expect("a datagram's worth").to_be_bytes();
     [&[who, kind], &length[..], bytes].concat()
 }
 
-/// Takes a sequence of steps.
+/// The input is a sequence of steps.
 pub fn take(mut input: &[u8]) {
     let mut world = World::new();
     for _ in 0..MOST_STEPS {
@@ -94,12 +94,12 @@ pub fn take(mut input: &[u8]) {
     }
 }
 
-/// The machine and what its member and a stranger can say.
+/// The machine, and encoders for the member and the unknown node.
 pub struct World {
     began: Instant,
     pub(super) now: Instant,
     pub(super) machine: GossipMachine,
-    /// What the machine wants done with streams.
+    /// The machine's pending stream outputs.
     streams: Vec<Output>,
     own: PlainCodec,
     peer: PlainCodec,
@@ -107,7 +107,7 @@ pub struct World {
 }
 
 impl World {
-    /// The member has joined as every node does: by answering a challenge.
+    /// Joins the member in the normal way, by responding to a challenge.
     pub fn new() -> World {
         let now = time::now();
         let setup =
@@ -143,7 +143,7 @@ impl World {
             sync: Some(address(PEER)),
         };
         let join = Record::Join(Join { identity: identity(PEER), nonce, meta }).bytes();
-        // Only the first ask goes to whoever is there.
+        // Only the first request is not addressed to a specific node.
         let to = (nonce != 0).then_some(OWN.node);
         let bytes = self.peer.encode(Kind::Join, to, &join);
         self.machine.handle(self.now, Input::Datagram { from: address(PEER), bytes: &bytes });
@@ -161,7 +161,7 @@ impl World {
         })
     }
 
-    /// One step; how many datagrams were taken for good because of it.
+    /// Runs one step, and returns the number of datagrams accepted as a result.
     pub fn step(&mut self, who: u8, kind: u8, bytes: &[u8]) -> u64 {
         let kind = Kind::ALL[usize::from(kind) % Kind::ALL.len()];
         let payload = &bytes[..bytes.len().min(MAX_PAYLOAD)];
@@ -177,8 +177,8 @@ impl World {
             }
             who::STRANGER => {
                 let bytes = self.stranger.encode(kind, to, payload);
-                // The member may have told of it. And foca's messages are taken of everybody while
-                // gossip is plaintext.
+                // The member may have announced the unknown node. Also, plaintext gossip accepts
+                // foca messages from any sender.
                 let members = self.machine.members();
                 let known = members.iter().any(|member| member.node_id == STRANGER.node);
                 self.hear(STRANGER, &bytes, known || kind == Kind::Swim)
@@ -191,7 +191,7 @@ impl World {
     }
 
     fn hear(&mut self, from: Actor, bytes: &[u8], may_change: bool) -> u64 {
-        // What is due anyway is done before, so that what changes is the datagram's doing.
+        // Run due timers first, so that any change is caused by the datagram.
         self.machine.handle(self.now, Input::Tick);
         self.drain();
         let members = self.machine.members();
@@ -212,7 +212,7 @@ impl World {
         let until = (self.now + time).min(self.began + LONGEST);
         let mut wakings = 0;
         while self.machine.poll_timeout() <= until {
-            // As a runtime's timer does, at the earliest a moment later.
+            // Like a runtime timer, fire only after a minimum delay.
             self.now = self.machine.poll_timeout().max(self.now + Duration::from_micros(10));
             self.machine.handle(self.now, Input::Tick);
             self.drain();
@@ -240,7 +240,7 @@ impl World {
         sent
     }
 
-    /// Waits until the machine calls its member.
+    /// Advances time until the machine opens a stream to the member.
     pub(super) fn call(&mut self) -> Option<StreamId> {
         self.pass(Duration::from_secs(1));
         self.take_outputs().into_iter().find_map(|output| match output {
@@ -249,13 +249,13 @@ impl World {
         })
     }
 
-    /// What the machine wanted done with streams since.
+    /// Returns the stream outputs produced since the last call.
     pub(super) fn take_outputs(&mut self) -> Vec<Output> {
         self.drain();
         std::mem::take(&mut self.streams)
     }
 
-    /// Datagrams taken for good, and dropped.
+    /// The numbers of accepted and dropped datagrams.
     fn counted(&self) -> (u64, u64) {
         let figures = self.machine.metrics();
         let taken = figures.received.iter().map(|(_, datagrams, _)| datagrams).sum();

@@ -1,9 +1,9 @@
-//! What gRPC adds to HTTP: deadlines, messages, the status among trailers, and answers to checks.
+//! gRPC parsing: deadlines, messages, the status trailer, and health check responses.
 
 use tidegate::health::{Finding, read_grpc_health};
 use tidegate::http::grpc::{is_grpc, parse_timeout, read_message, write_message};
 
-/// Takes the value of a field, trailers, or the body of an answer.
+/// The input is a header value, trailers, or a response body.
 pub fn take(bytes: &[u8]) {
     if let Some(timeout) = parse_timeout(bytes) {
         let text = std::str::from_utf8(bytes).expect("digits and a letter");

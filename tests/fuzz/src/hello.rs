@@ -1,12 +1,12 @@
-//! The first bytes of a client whose TLS is passed through: what was said of them never changes by
-//! what follows, and a name that routes go by is one that they can be written for.
+//! ClientHello parsing for TLS passthrough. Later bytes never change the result, and any server
+//! name used for routing can be written in a route.
 
 use tidegate::net::client_hello::LARGEST_HELLO;
 use tidegate::net::{ClientHello, ClientHelloError, read_hello};
 
 use super::settled;
 
-/// Takes what a client sent.
+/// The input is the first bytes from a client.
 pub fn take(bytes: &[u8]) {
     match settled(bytes, read_hello) {
         Ok(Some(ClientHello { server_name, alpn })) => {

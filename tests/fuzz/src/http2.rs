@@ -1,5 +1,5 @@
-//! What HTTP/2 adds to what is read: the heads of a client's frames, which are the same however they come,
-//! and an HTTP/1 response that is converted for an HTTP/2 client.
+//! HTTP/2 parsing: client frame headers, which must not depend on how the input is split, and the
+//! conversion of an HTTP/1 response for an HTTP/2 client.
 
 use tidegate::http::h2::PREFACE;
 use tidegate::http::h2::encode::HeadBuilder;
@@ -8,7 +8,7 @@ use tidegate::http::head::{FieldSpace, HeadLimits};
 use tidegate::http::response::parse_response;
 use tidegate::http::sink::{FieldSink as _, HeadSink as _};
 
-/// Takes what a client sent, and what a backend sent.
+/// The input is used both as client data and as backend data.
 pub fn take(bytes: &[u8]) {
     let whole = heads(&[bytes]);
     let (first, rest) = bytes.split_at(bytes.len() / 3);

@@ -1,12 +1,12 @@
-//! A chunked body: what is passed on of it does not depend on how it came in, and has the same
-//! content for the simplest of readers, and for hyper.
+//! The forwarded form of a chunked body does not depend on how the input is split. A minimal
+//! decoder and hyper read the same content from it.
 
 use tidegate::http::chunked::{ChunkedBody, ChunkedError, Output};
 use tidegate::http::field_name::Role;
 
 use super::hyper_peer;
 
-/// What became of a body.
+/// The result of filtering a body.
 #[derive(Debug, Default, PartialEq)]
 struct Passed {
     sent: Vec<u8>,
@@ -15,7 +15,7 @@ struct Passed {
     ended: bool,
 }
 
-/// Takes what follows a head.
+/// The input is the bytes after a message head.
 pub fn take(bytes: &[u8]) {
     let [chunks, content] = [Output::Chunks, Output::Content].map(|output| {
         let whole = filter(output, [bytes]);
@@ -38,7 +38,7 @@ pub fn take(bytes: &[u8]) {
     assert_eq!(decode(&chunks.sent), (content.sent.clone(), chunks.ended));
 
     if bytes.iter().filter(|byte| **byte == b':').count() > 100 {
-        // hyper takes no more trailer fields; here only their bytes are limited.
+        // hyper limits the number of trailer fields, while tidegate limits only their size.
         return;
     }
     let head = b"POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n";
@@ -48,7 +48,7 @@ pub fn take(bytes: &[u8]) {
     }
 }
 
-/// Has the pieces filtered one after the other, up to the end of the body.
+/// Filters the pieces in order, up to the end of the body.
 fn filter<'b>(
     output: Output,
     pieces: impl IntoIterator<Item = &'b [u8]>,
@@ -72,7 +72,7 @@ fn filter<'b>(
     Ok(passed)
 }
 
-/// The content of a body without extensions, and whether it ends with the last of the bytes.
+/// Decodes a body without chunk extensions. Also returns whether it ends exactly at the last byte.
 fn decode(mut body: &[u8]) -> (Vec<u8>, bool) {
     let mut content = Vec::new();
     while let Some(line) = take_line(&mut body) {
@@ -97,7 +97,7 @@ fn trailers_end(mut rest: &[u8]) -> bool {
             assert!(line.is_empty() && rest.is_empty(), "{line:?} before {rest:?}");
             return true;
         };
-        // Backends may take them for header fields, which were looked at long ago.
+        // Backends may treat trailers as headers, which would bypass the header checks.
         assert_eq!(Role::of(name), Role::EndToEnd, "{name} passes");
     }
     false

@@ -1,5 +1,5 @@
-//! Whether an answer is coded, and what becomes of its head: whatever client and backend say, nothing
-//! false stays in it, and nobody gets what he has not asked for.
+//! Response compression. For any request and response, the rewritten headers stay accurate, and a
+//! client never receives an encoding that it did not accept.
 
 use tidegate::http::compression::{Coding, CompressionPlan};
 use tidegate::http::head::{FieldSpace, HeadLimits};
@@ -7,7 +7,7 @@ use tidegate::http::message::{Field, Framing};
 use tidegate::http::request::parse_request;
 use tidegate::http::response::parse_response;
 
-/// Takes the head of a request, and behind it that of its answer.
+/// The input is a request head followed by its response head.
 pub fn take(bytes: &[u8]) {
     let limits = HeadLimits::default();
     let (mut asked, mut answered) = (FieldSpace::new(), FieldSpace::new());
@@ -43,7 +43,7 @@ pub fn take(bytes: &[u8]) {
     assert!(matches!(new.body, Framing::None | Framing::Chunked));
 }
 
-/// All values of the fields of one name.
+/// All values of the fields called `name`.
 fn values(fields: &[Field<'_>], name: &str) -> String {
     let own = fields.iter().filter(|field| field.name.replace('_', "-").eq_ignore_ascii_case(name));
     own.map(|field| String::from_utf8_lossy(field.value).into_owned() + ",").collect()

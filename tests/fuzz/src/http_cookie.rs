@@ -1,11 +1,11 @@
-//! The cookies of a client: what is kept from a backend takes nothing else with it, and a sticky cookie
-//! has one spelling.
+//! Removing a cookie from a request preserves the other cookies, and a sticky session cookie has
+//! exactly one encoding.
 
 use tidegate::http::cookie::{cookies, write_others};
 use tidegate::http::message::Field;
 use tidegate::http::sticky_cookie::CookieKeys;
 
-/// Takes the value of a `Cookie` field.
+/// The input is a `Cookie` header value.
 pub fn take(bytes: &[u8]) {
     let all = [Field { name: "Cookie", value: bytes.trim_ascii() }];
     let keys = CookieKeys::default();

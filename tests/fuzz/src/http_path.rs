@@ -1,5 +1,5 @@
-//! The path of a request: however it is spelled, it has one normal form, takes one route, and leads
-//! out of nothing that replaces its beginning.
+//! Equivalent request paths have the same normal form and match the same route. A path cannot
+//! escape a rewritten prefix.
 
 use std::sync::LazyLock;
 
@@ -21,7 +21,7 @@ static ROUTER: LazyLock<Router> = LazyLock::new(|| {
     Router::new(paths.map(plan).into()).unwrap()
 });
 
-/// Takes a path as a client wrote it.
+/// The input is a path before normalization.
 pub fn take(bytes: &[u8]) {
     let Ok(written) = std::str::from_utf8(bytes) else { return };
     check_overrides(written);
@@ -74,8 +74,7 @@ fn check_overrides(text: &str) {
     assert!(!lengths.is_empty() && lengths.iter().sum::<usize>() <= text.len(), "{text:?}");
 }
 
-/// Has `with` put in the place of `prefix`: what comes out is the rest of the normal form behind
-/// it.
+/// Replaces `prefix` with `with`, and checks that the rest of the normal form follows it.
 fn replaced(written: &str, normal: &str, prefix: &str, with: &str) {
     let [start, with_start] = [prefix, with].map(|text| text.trim_end_matches('/'));
     let below = normal.strip_prefix(start).filter(|rest| rest.is_empty() || rest.starts_with('/'));
@@ -91,7 +90,7 @@ fn replaced(written: &str, normal: &str, prefix: &str, with: &str) {
     assert_eq!(read, expected.map(Ok), "{written:?} with {with:?} for {prefix:?}");
 }
 
-/// Whether a path has nothing in it that could be read in another way.
+/// Whether a path is unambiguous.
 fn is_clean(path: &str) -> bool {
     path.starts_with('/')
         && !path.contains("//")
@@ -99,7 +98,7 @@ fn is_clean(path: &str) -> bool {
         && !path.split('/').any(|segment| matches!(segment, "." | ".."))
 }
 
-/// The path with those bytes encoded that `which` names.
+/// Percent-encodes the bytes of the path that `which` selects.
 fn encoded(path: &str, which: impl Fn(u8) -> bool) -> String {
     let (mut bytes, mut out) = (path.as_bytes(), Vec::new());
     while let Some((&byte, rest)) = bytes.split_first() {

@@ -1,6 +1,5 @@
-//! The head of a request: what was said of it never changes by what follows. What is passed on of
-//! it is read as the same request, here and by hyper: with one host, and a body that ends in one
-//! place.
+//! Request head parsing. Later bytes never change the result. tidegate and hyper parse the
+//! forwarded head as the same request, with one host and unambiguous body framing.
 
 use std::net::IpAddr;
 
@@ -20,7 +19,7 @@ use tidegate::http::request::parse_request;
 use super::{hyper_peer, settled};
 
 const MOST_FIELDS: usize = MAX_FIELDS + PROXY_FIELDS;
-/// So small that the fuzzer gets to them.
+/// Small enough for the fuzzer to reach.
 const LIMITS: HeadLimits = HeadLimits { head: 2048, target: 256 };
 
 const EVERYTHING: Disclosure = Disclosure {
@@ -33,7 +32,7 @@ const EVERYTHING: Disclosure = Disclosure {
     via: true,
 };
 
-/// Takes what a client sent.
+/// The input is the bytes from a client.
 pub fn take(bytes: &[u8]) {
     let read = |bytes: &[u8]| {
         let mut space = FieldSpace::new();
@@ -63,7 +62,7 @@ pub fn take(bytes: &[u8]) {
     }
 }
 
-/// Has the request passed on, and reads it as the backend would.
+/// Forwards the request, and parses it as the backend would.
 fn sent_on(head: &RequestHead<'_>, trusted: bool, disclosure: Disclosure) {
     let peer = IpAddr::from([10, 0, 0, if trusted { 1 } else { 2 }]);
     let connection = Connection { peer, scheme: Scheme::Http, port: 80 };
@@ -88,7 +87,7 @@ fn sent_on(head: &RequestHead<'_>, trusted: bool, disclosure: Disclosure) {
     let mut space = FieldSpace::new();
     let again = match parse_request(&sent, &mut space, &HeadLimits::default()) {
         Ok(Some(again)) => again,
-        // There is room for what proxies add, but not for any number of them.
+        // The allowance for fields added by proxies is bounded.
         Err(HeadError::TooManyFields) if head.fields.len() + 10 > MOST_FIELDS => return,
         other => panic!("{other:?} of what is sent on: {text}"),
     };
@@ -124,8 +123,8 @@ fn sent_on(head: &RequestHead<'_>, trusted: bool, disclosure: Disclosure) {
     }
 }
 
-/// Whether hyper takes no such target, though it can be understood: with signs that some clients
-/// send without encoding them, or with an encoded host.
+/// Whether hyper rejects a target that tidegate accepts: one with characters that some clients do
+/// not encode, or with a percent-encoded host.
 fn hyper_refuses(request: &[u8]) -> bool {
     let text = String::from_utf8_lossy(request);
     let target = text.trim_start().split(' ').nth(1).unwrap_or_default();

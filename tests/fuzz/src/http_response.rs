@@ -1,5 +1,5 @@
-//! The head of an answer: what was said of it never changes by what follows. What a client gets of
-//! it ends where the client is told, for this proxy's own reader and for hyper.
+//! Response head parsing. Later bytes never change the result. tidegate and hyper agree that the
+//! forwarded response ends where its framing indicates.
 
 use tidegate::http::edits::Edits;
 use tidegate::http::error::HeadError;
@@ -11,10 +11,10 @@ use tidegate::http::response::parse_response;
 
 use super::{hyper_peer, settled};
 
-/// So small that the fuzzer gets to them.
+/// Small enough for the fuzzer to reach.
 const LIMITS: HeadLimits = HeadLimits { head: 2048, target: 256 };
 
-/// Takes what a backend sent.
+/// The input is the bytes from a backend.
 pub fn take(bytes: &[u8]) {
     ["GET", "HEAD"].iter().for_each(|method| answer(bytes, method));
 }
@@ -39,7 +39,7 @@ fn answer(bytes: &[u8], method: &str) {
     }
 }
 
-/// Has the answer passed on, and reads it as the client would.
+/// Forwards the response, and parses it as the client would.
 fn sent_on(head: &ResponseHead<'_>, method: &str, version: Version, via: bool) {
     let hop = ResponseHop {
         version,
@@ -57,7 +57,7 @@ fn sent_on(head: &ResponseHead<'_>, method: &str, version: Version, via: bool) {
     let mut space = FieldSpace::new();
     let again = match parse_response(&sent, &mut space, &HeadLimits::default(), method) {
         Ok(Some(again)) => again,
-        // There is room for what proxies add, but not for any number of them.
+        // The allowance for fields added by proxies is bounded.
         Err(HeadError::TooManyFields) if head.fields.len() + 5 > MAX_FIELDS + PROXY_FIELDS => {
             return;
         }
@@ -69,9 +69,9 @@ fn sent_on(head: &ResponseHead<'_>, method: &str, version: Version, via: bool) {
     compare(&sent, &again, method);
 }
 
-/// Has hyper read the answer as well.
+/// Compares the result with hyper's parse of the response.
 fn compare(bytes: &[u8], head: &ResponseHead<'_>, method: &str) {
-    // It keeps interim answers to itself, and after a 101 there is no HTTP.
+    // hyper does not expose interim responses, and HTTP ends after a 101.
     if head.status < 200 {
         return;
     }

@@ -1,7 +1,7 @@
-//! How hyper reads the same bytes: as the server behind this proxy, and as the client before it.
-//! Where two readers disagree about the end of a message, the next one is smuggled in between.
+//! Parses the same bytes with hyper, acting as the backend or as the client. Parsers that disagree
+//! about the end of a message allow request smuggling.
 //!
-//! Its connections run on bytes in memory and are polled by hand: no runtime, no sockets.
+//! The connections use in-memory buffers and are polled manually, without a runtime or sockets.
 
 use std::cell::RefCell;
 use std::convert::Infallible;
@@ -23,14 +23,14 @@ pub struct Reading {
     pub target: String,
     /// Where its body ends.
     pub framing: Framing,
-    /// What has come of the body.
+    /// The part of the body received so far.
     pub content: Vec<u8>,
-    /// Whether all of the body has come.
+    /// Whether the body is complete.
     pub ended: bool,
 }
 
-/// Reads a request and what there is of its body. `None`: hyper refuses its head, or waits for
-/// more.
+/// Parses a request and the available body. Returns `None` if hyper rejects the head or needs more
+/// input.
 pub fn request(bytes: &[u8]) -> Option<Reading> {
     let seen = RefCell::new(None);
     let service = service_fn(|request: Request<Incoming>| {
@@ -48,21 +48,21 @@ pub fn request(bytes: &[u8]) -> Option<Reading> {
     Some(Reading { target, framing, content, ended })
 }
 
-/// Reads the head of an answer to `method`; not an interim one, which hyper keeps to itself.
+/// Parses the head of a final response to `method`. hyper does not expose interim responses.
 pub fn response(head: &[u8], method: &str) -> Option<Reading> {
-    // As a chunked body it is empty, and content where the end of the connection ends the body.
+    // This is an empty body if chunked, and content if the body is delimited by connection close.
     const LAST_CHUNK: &[u8] = b"0\r\n\r\n";
     let bytes = [head, LAST_CHUNK].concat();
     let io = Memory { incoming: &bytes, open: false };
     let mut builder = hyper::client::conn::http1::Builder::new();
-    // As a proxy has to take them (RFC 9112, section 5.1).
+    // A proxy must accept these spaces (RFC 9112, section 5.1).
     builder.allow_spaces_after_header_name_in_responses(true);
     let Poll::Ready(Ok((mut sender, client))) = poll(pin!(builder.handshake(io))) else {
         panic!("a handshake has nothing to wait for");
     };
     let asked = Request::builder().method(method).uri("/").body(String::new()).ok()?;
     let (mut client, mut answer) = (pin!(client), pin!(sender.send_request(asked)));
-    // First it writes, then it reads.
+    // The client writes before it reads, so several polls are needed.
     let answer = (0..3).find_map(|_| match (poll(client.as_mut()), poll(answer.as_mut())) {
         (_, Poll::Ready(answer)) => Some(answer),
         (Poll::Ready(_), _) => panic!("a connection ends with its answer"),
@@ -86,7 +86,7 @@ fn declared(body: &Incoming) -> Option<Framing> {
     })
 }
 
-/// What comes of `body`, and whether that is all of it.
+/// Returns the available content of `body`, and whether it is complete.
 fn drain(mut connection: Pin<&mut impl Future>, body: Incoming) -> (Vec<u8>, bool) {
     let (mut content, mut body) = (Vec::new(), pin!(body));
     let mut silent = false;
@@ -112,10 +112,10 @@ fn poll<F: Future>(future: Pin<&mut F>) -> Poll<F::Output> {
     future.poll(&mut Context::from_waker(Waker::noop()))
 }
 
-/// A connection on which `incoming` comes, and then nothing more. What is written goes nowhere.
+/// A connection that delivers `incoming` and nothing else. Writes are discarded.
 struct Memory<'b> {
     incoming: &'b [u8],
-    /// Whether it comes already: an answer only comes when it was asked for.
+    /// Whether `incoming` is readable yet. A response is readable only after the request was sent.
     open: bool,
 }
 

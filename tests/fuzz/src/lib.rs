@@ -1,8 +1,8 @@
-//! What is fuzzed: everything that reads bytes of others. A target takes any bytes; it must not
-//! panic, must end soon, and must keep what it promises of what it read.
+//! Fuzz targets for all code that parses external input. A target accepts any bytes. It must not
+//! panic, must finish quickly, and must preserve its stated invariants.
 //!
-//! libFuzzer runs the targets by `fuzz_targets/`; the kept corpus also runs with every `cargo test`
-//! (`tests/fuzzed`), so that what was found once stays found.
+//! libFuzzer runs the targets through `fuzz_targets/`. The saved corpus also runs with every `cargo
+//! test` (`tests/fuzzed`) as a regression test.
 
 use std::fmt::Debug;
 
@@ -26,7 +26,7 @@ pub mod state;
 pub mod stream;
 pub mod words;
 
-/// A target by its name: the name of its binary and of its corpus.
+/// A target and its name, which is also the name of its binary and its corpus.
 pub type Target = (&'static str, fn(&[u8]));
 
 /// All targets.
@@ -51,8 +51,8 @@ pub const ALL: [Target; 18] = [
     ("words", words::take),
 ];
 
-/// Has all `bytes` read, and every beginning of them that is not too dear: once a reader has said
-/// something (`None` asks for more), it says the same of whatever follows.
+/// Parses `bytes` and as many prefixes as is affordable. Once the parser returns a result (`None`
+/// means incomplete), longer input must give the same result.
 fn settled<T: PartialEq + Debug, E: PartialEq + Debug>(
     bytes: &[u8],
     read: impl Fn(&[u8]) -> Result<Option<T>, E>,

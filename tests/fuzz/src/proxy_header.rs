@@ -1,5 +1,5 @@
-//! A PROXY header: what was said of it never changes by what follows, and who it speaks of is written
-//! as a header that speaks of the same.
+//! PROXY header parsing. Later bytes never change the result, and the addresses survive a round
+//! trip.
 
 use std::net::SocketAddr;
 
@@ -7,7 +7,7 @@ use tidegate::net::{Header, HeaderVersion, ProxyInfo, read_header, write_header}
 
 use super::settled;
 
-/// Takes what a connection begins with.
+/// The input is the first bytes of a connection.
 pub fn take(bytes: &[u8]) {
     let Ok(Some((header, taken))) = settled(bytes, read_header) else { return };
     assert_eq!(read_header(&bytes[..taken]), Ok(Some((header, taken))), "it ends where it says");

@@ -1,11 +1,10 @@
-//! The state file of a node: it is read, or the error says what is wrong with it. Saved overrides are
-//! merged without harm.
+//! A state file either loads or yields a descriptive error. Saved overrides merge safely.
 
 use tidegate::base::time;
 use tidegate::cluster::overrides::{MOST_BACKENDS, MOST_BANS, Overrides};
 use tidegate::cluster::state::{MOST_PEERS, SavedState};
 
-/// Takes a file.
+/// The input is a state file.
 pub fn take(file: &[u8]) {
     match SavedState::of(file) {
         Ok(saved) => {

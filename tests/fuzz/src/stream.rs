@@ -1,18 +1,18 @@
-//! Push/pull with a whole gossip machine, in plaintext: a seal would stop every change at its first
-//! frame.
+//! Push/pull with a complete gossip machine. It uses plaintext, because encryption would reject
+//! every mutation at the first frame.
 //!
-//! An input is which side calls (even: the member, odd: the machine) and pieces of what the member
-//! sends:
+//! An input selects the initiator (even: the member, odd: the machine), followed by the pieces that
+//! the member sends:
 //!
 //! ```text
 //!   | caller 1 | how 1 | length 2 | bytes …   | how 1 | length 2 | bytes …
 //! ```
 //!
-//! The bytes come as they are, or as the records of a good frame, in the middle or at the end of a
+//! The bytes are sent raw, or as the records of a valid frame in the middle or at the end of a
 //! turn.
 //!
-//! What must hold: a stream ends within its deadline, the machine sends no more than a state may
-//! have, and a stream that was refused is closed.
+//! Invariants: a stream ends within its deadline, the machine sends no more than the maximum state
+//! size, and a rejected stream is closed.
 
 use std::time::Duration;
 
@@ -22,30 +22,30 @@ use tidegate::cluster::wire::stream::{MOST_RECORDS, StreamHalf, StreamHello, str
 
 use super::datagram::{OWN, PEER, World, address};
 
-/// How a piece comes, by its first byte.
+/// The framing of a piece, selected by its first byte.
 pub mod how {
-    /// As it is.
+    /// Raw bytes.
     pub const RAW: u8 = 0;
     /// As records of a frame that is not a turn's last.
     pub const MORE: u8 = 1;
     /// As records of a turn's last frame.
     pub const LAST: u8 = 2;
-    /// How many there are.
+    /// The number of framing values.
     pub const ALL: u8 = 3;
 }
 
-/// One piece of an input.
+/// Encodes one piece of an input.
 pub fn piece(how: u8, bytes: &[u8]) -> Vec<u8> {
     let length = u16::try_from(bytes.len()).expect("no more than a frame").to_be_bytes();
     [&[how], &length[..], bytes].concat()
 }
 
-/// Takes a push/pull.
+/// The input is a push/pull exchange.
 pub fn take(input: &[u8]) {
     completes(input);
 }
 
-/// Takes a push/pull; whether it completed.
+/// Runs a push/pull exchange, and returns whether it completed.
 pub fn completes(input: &[u8]) -> bool {
     let Some((caller, mut rest)) = input.split_first() else { return false };
     let Some(mut member) = Member::connect(caller % 2 == 0) else { return false };
@@ -55,7 +55,7 @@ pub fn completes(input: &[u8]) -> bool {
         rest = more;
         member.send(head[0] % how::ALL, bytes);
     }
-    // Whatever was sent, it ends.
+    // The stream must end regardless of the input.
     member.world.pass(DEADLINE + Duration::from_secs(1));
     member.receive();
     assert!(member.closed, "a stream without end");
@@ -86,7 +86,7 @@ impl Member {
             world.machine.handle(world.now, Input::Stream { stream, event });
             stream
         } else {
-            // It calls as soon as it has a peer.
+            // The machine connects as soon as it has a peer.
             world.call()?
         };
         let mut member = Member { world, stream, half: None, received: 0, closed: false };
@@ -125,7 +125,7 @@ impl Member {
         self.world.machine.handle(self.world.now, Input::Stream { stream, event });
     }
 
-    /// What the machine wrote since.
+    /// Returns the bytes that the machine wrote since the last call.
     fn receive(&mut self) -> Vec<u8> {
         let mut written = Vec::new();
         for output in self.world.take_outputs() {

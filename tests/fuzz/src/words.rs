@@ -1,5 +1,5 @@
-//! What people type and nodes print: addresses of backends and peers, an admin listener, the bodies of
-//! commands. What was parsed is printed as something that parses to the same; an error says why.
+//! Operator input: backend and peer addresses, admin targets, and command bodies. A parsed value
+//! survives a round trip through its printed form, and errors have a description.
 
 use std::fmt::{Debug, Display};
 use std::str::FromStr;
@@ -20,7 +20,7 @@ const COMMANDS: [CommandKind; 8] = [
     CommandKind::Forget,
 ];
 
-/// Gives the word to each of the parsers.
+/// Passes the input to each parser.
 pub fn take(bytes: &[u8]) {
     for kind in COMMANDS {
         if let Err(error) = kind.read(bytes) {

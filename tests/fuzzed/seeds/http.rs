@@ -1,6 +1,6 @@
-//! Messages of HTTP/1.x, with one of everything that readers disagree about.
+//! HTTP/1.x messages, with an example of each construct that parsers disagree about.
 
-/// Heads, one a line: `|` ends their lines.
+/// One request head per line. `|` stands for CRLF.
 const REQUESTS: &str = "\
 GET /a%2Fb?x=1&y HTTP/1.1|Host: a.example:8080|User-Agent: curl/8|Accept: */*|Via: 1.0 b
 POST http://a.example/x HTTP/1.1|host: A.example:80|Content-Length: 5|Expect: 100-continue
@@ -44,7 +44,7 @@ tg = \"z\"  ; d=e=f;
 \"; x=\"; \"=\"
 tg-0a1b2c3d=AAAAAAAAAAABAAAAAgBlU_EA";
 
-/// Requests that say how their answers may be coded, each with its answer.
+/// Requests that negotiate a content encoding, each followed by its response.
 const CODINGS: &str = "\
 GET / HTTP/1.1|Host: a|Accept-Encoding: gzip, deflate, br;q=0.9, zstd||HTTP/1.1 200 OK|Content-Type: text/html; charset=utf-8|Content-Length: 99|ETag: \"a\"|Accept-Ranges: bytes
 GET / HTTP/1.1|Host: a|accept_encoding: *;q=0.5, identity;q=0||HTTP/1.1 200 OK|Content-Type: application/a+json|Transfer-Encoding: chunked|Vary: Origin|Trailer: b
@@ -56,22 +56,22 @@ GET / HTTP/1.1|Host: a|Accept-Encoding: br|Cookie: a=b|Sec-Fetch-Site: same-site
 GET / HTTP/1.1|Host: a||HTTP/1.1 206 x|Content-Type: text/css|Content-Length: 2|Content-Range: bytes 0-1/99
 GET / HTTP/1.1|Host: a|Accept-Encoding: gzip||HTTP/1.1 200 OK|Content-Type: text/html|ETag:|ETag: W/\"b\"|ETag:";
 
-/// Heads of requests.
+/// Request heads.
 pub(crate) fn requests() -> Vec<Vec<u8>> {
     heads(REQUESTS)
 }
 
-/// Heads of answers.
+/// Response heads.
 pub(crate) fn responses() -> Vec<Vec<u8>> {
     heads(RESPONSES)
 }
 
-/// Chunked bodies, and what may follow.
+/// Chunked bodies, some with trailing data.
 pub(crate) fn bodies() -> Vec<Vec<u8>> {
     BODIES.lines().map(|body| body.replace('|', "\r\n").into_bytes()).collect()
 }
 
-/// Heads of requests with those of their answers.
+/// Request heads, each followed by its response head.
 pub(crate) fn codings() -> Vec<Vec<u8>> {
     heads(CODINGS)
 }
@@ -81,7 +81,7 @@ pub(crate) fn cookies() -> Vec<Vec<u8>> {
     COOKIES.lines().map(|cookies| cookies.as_bytes().to_vec()).collect()
 }
 
-/// Paths as clients write them.
+/// Paths before normalization.
 pub(crate) fn paths() -> Vec<Vec<u8>> {
     PATHS.split(' ').map(|path| path.as_bytes().to_vec()).collect()
 }
@@ -90,7 +90,7 @@ fn heads(text: &str) -> Vec<Vec<u8>> {
     text.lines().map(|head| format!("{}\r\n\r\n", head.replace('|', "\r\n")).into_bytes()).collect()
 }
 
-/// Values of fields, trailers, and answers to checks.
+/// Header values, trailers, and health check responses.
 pub(super) fn grpc() -> Vec<Vec<u8>> {
     [
         &b"99999999H"[..],
@@ -105,7 +105,7 @@ pub(super) fn grpc() -> Vec<Vec<u8>> {
     .into()
 }
 
-/// What a client of HTTP/2 begins with, and answers that become frames.
+/// The first bytes from an HTTP/2 client, and responses to convert to frames.
 pub(crate) fn frames() -> Vec<Vec<u8>> {
     // SETTINGS, HEADERS, DATA, PING, and the beginning of another.
     let frames = [
