@@ -1,5 +1,5 @@
-//! What compressing an answer costs: its size, the time, and the memory while it is under way, for the
-//! codings as they are set. Needs glibc, which counts the memory.
+//! Measures response compression with the configured encoder settings: output size, time, and
+//! memory in use. Requires glibc for the memory statistics.
 //!
 //! `cargo bench --bench coding`
 
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use tidegate::http::compression::{Coding, Encoder};
 
-/// What a relay reads at once.
+/// The size of one read by a relay.
 const PIECE: usize = 64 * 1024;
 const ROUND: Duration = Duration::from_millis(300);
 const UNDER_WAY: usize = 20;
@@ -32,7 +32,7 @@ fn main() {
     }
 }
 
-/// Seconds for one content, and the bytes that it comes to.
+/// Returns the seconds needed to compress `content`, and the compressed size in bytes.
 fn time(coding: Coding, content: &[u8]) -> (f64, usize) {
     let (mut best, mut size) = (f64::MAX, 0);
     for _ in 0..3 {
@@ -61,7 +61,7 @@ fn code(encoder: &mut Encoder, content: &[u8]) -> usize {
     size
 }
 
-/// KB that an encoder holds between two pieces.
+/// The memory that an encoder retains between two chunks, in KB.
 fn memory(coding: Coding, worth: Option<u64>, content: &[u8]) -> usize {
     let before = allocated();
     let encoders = [(); UNDER_WAY].map(|()| {

@@ -1,14 +1,12 @@
-//! What one decision of the limiter costs with a million tracked keys: nanoseconds (median and 99th
-//! percentile over batches) and allocations. Ends with status 1 above the bars: 200 ns, none.
+//! Measures one rate limiter decision with a million tracked keys: nanoseconds (median and p99 over
+//! batches) and allocations. Exits with status 1 above the targets of 200 ns and no allocations.
 //!
-//! Keys are asked for at random, so nearly every decision fetches its set from memory, and each
-//! begins when the one before is done. What one such fetch costs on this machine, at this moment,
-//! is measured in turn with the decisions: a busy or virtual machine may need 175 ns for the fetch
-//! alone, so between machines the ratio says more than the nanoseconds.
+//! Keys are random and decisions are serialized, so nearly every decision waits for a cache miss.
+//! The cost of a cache miss is measured alternately with the decisions. It can reach 175 ns on a
+//! busy or virtual host, so compare hosts by the ratio instead of the nanoseconds.
 //!
-//! What it costs to ask whether a client is banned stands below: with nobody banned, and with as
-//! many as there can be. Last, what a refusal adds by leaving its client's name: of few clients that
-//! are refused often, and of a flood in which each comes once.
+//! Also measures a ban lookup, with an empty and a full ban list, and the cost of recording a
+//! rejected client, both for a few repeat clients and for a flood of distinct ones.
 //!
 //! `cargo bench --bench decision`
 
@@ -36,7 +34,7 @@ const BATCHES: usize = 2_000;
 const ROUNDS: usize = 10;
 const BAR_NS: f64 = 200.0;
 
-/// The program's allocator, counted.
+/// The binary's allocator, with an allocation counter.
 struct Counting;
 
 static ALLOCATIONS: AtomicU64 = AtomicU64::new(0);
@@ -85,7 +83,7 @@ fn main() -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// What a decision costs with room for `max_keys`; whether that is within the bar.
+/// Measures a decision with capacity for `max_keys`. Returns whether it meets the target.
 fn decide(name: &str, max_keys: u32) -> bool {
     let start = Instant::now();
     let limiter = Limiter::new(plan(max_keys), 1, 2, start).fetching(prefetch);
@@ -100,14 +98,14 @@ fn decide(name: &str, max_keys: u32) -> bool {
         times.reserve(BATCHES);
     }
     let (mut allocations, mut admitted) = (0, 0);
-    // The three in turn, so that what else the machine does meets all of them.
+    // Interleave the three measurements, so that background load affects them equally.
     for round in asked.chunks(BATCH * BATCHES / ROUNDS) {
         let before = ALLOCATIONS.load(Ordering::Relaxed);
         for batch in round.chunks(BATCH) {
             let began = Instant::now();
             for n in batch {
-                // Whom to ask for hangs on the answer before, as if each connection came alone:
-                // nothing of a decision is done while the one before still waits for memory.
+                // Make each key depend on the previous result, as if connections arrived one at a
+                // time. This prevents the CPU from overlapping decisions.
                 let before = black_box(admitted >> 63) as u32;
                 let decision = limiter.admit(client(*n | before), began);
                 admitted += u64::from(decision == Decision::Admit);
@@ -138,7 +136,7 @@ fn client(n: u32) -> IpAddr {
     IpAddr::V4(n.wrapping_mul(2_654_435_761).into())
 }
 
-/// Nanoseconds per item of a batch that began then.
+/// Nanoseconds per item of a batch that started at `began`.
 fn per_item(began: Instant) -> f64 {
     began.elapsed().as_nanos() as f64 / BATCH as f64
 }
@@ -149,14 +147,14 @@ fn middle_and_end(mut times: Vec<f64>) -> (f64, f64) {
     (times[times.len() / 2], times[times.len() * 99 / 100])
 }
 
-/// What looking a client up among the bans costs; whether that is within the bar.
+/// Measures a ban lookup. Returns whether it meets the target.
 fn ask_bans() -> bool {
     let mut good = true;
     let mut rng = StdRng::seed_from_u64(3);
     let asked: Vec<IpAddr> =
         (0..BATCH * BATCHES).map(|_| client(rng.random_range(0..2 * MOST_BANS as u32))).collect();
     for number in [0, MOST_BANS as u32] {
-        // One in eight a network, so that there are two lengths to look through.
+        // One ban in eight is a network, so that the lookup covers two prefix lengths.
         let network = |n: u32| {
             let length = if n.is_multiple_of(8) { 24 } else { 32 };
             IpNet::new(client(n), length).map(|net| (net.trunc(), false)).expect("a network")
@@ -164,7 +162,7 @@ fn ask_bans() -> bool {
         let all: Vec<(IpNet, bool)> = (0..number).map(network).collect();
         let (_, view) = publish_and_view(Bans::new(all));
         let (mut times, mut refused) = (Vec::with_capacity(BATCHES), 0u64);
-        // A thread's first look makes room for its looks, once.
+        // The first load on a thread allocates, so keep it out of the measurement.
         black_box(view.load());
         let allocations = ALLOCATIONS.load(Ordering::Relaxed);
         for batch in asked.chunks(BATCH) {
@@ -184,7 +182,7 @@ fn ask_bans() -> bool {
     good
 }
 
-/// What recording a refusal costs; whether that is within the bar.
+/// Measures recording a rejection. Returns whether it meets the target.
 fn record_refusals() -> bool {
     let mut good = true;
     for (name, clients) in [("100 clients, refused often", 100), ("each refused once", u32::MAX)] {
@@ -206,9 +204,9 @@ fn record_refusals() -> bool {
     good
 }
 
-/// As much memory as a table has: what a fetch from it costs here and now.
+/// A buffer the size of a limiter table, for measuring memory latency on this host.
 struct Memory {
-    /// Each names the next, in one cycle through all.
+    /// Each cache line stores the index of the next, forming a single cycle.
     lines: Vec<[u64; 8]>,
     at: u64,
     rng: StdRng,
@@ -225,7 +223,7 @@ impl Memory {
         Memory { lines, at: 0, rng }
     }
 
-    /// Fetches of which each waits for the one before.
+    /// Measures dependent loads, where each waits for the previous one.
     fn wait(&mut self, times: &mut Vec<f64>) {
         for _ in 0..BATCHES / ROUNDS {
             let began = Instant::now();
@@ -237,7 +235,7 @@ impl Memory {
         black_box(self.at);
     }
 
-    /// Fetches that wait for nothing: the processor has many under way at once.
+    /// Measures independent loads, which the CPU can overlap.
     fn stream(&mut self, times: &mut Vec<f64>) {
         let mut from = [0; BATCH];
         for _ in 0..BATCHES / ROUNDS {

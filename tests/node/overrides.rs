@@ -268,7 +268,7 @@ async fn the_last_usable_backend_is_kept_on_request_and_its_loss_is_told() {
     assert!(served(world.at(8001)).await);
     assert_eq!(world.view::<Status>("/api/v1/status").await.unserved, []);
 
-    // Without that safeguard in the request, the command is applied as issued.
+    // Without `keep_last`, even the last backend is drained.
     run_command(&world, CommandKind::Drain, json!({ "backend": last })).await.unwrap();
     assert!(!served(world.at(8001)).await);
     let unserved = world.view::<Status>("/api/v1/status").await.unserved;

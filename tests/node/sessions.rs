@@ -22,8 +22,8 @@ fn write(dir: &Path, pair: &Pair) {
     fs::copy(pair.key_file(), dir.join("a.key")).unwrap();
 }
 
-/// Starts a node with an open rule on port 8443 and a rule that requires client certificates on
-/// 8444. Both use the files in `dir`.
+/// Starts a node with two rules that use the files in `dir`. Port 8443 is open to all clients, and
+/// port 8444 requires a client certificate.
 async fn start(dir: &Path, authority: &Authority, backend: &Backend) -> World {
     let host = host();
     let (cert, key) = (dir.join("a.crt"), dir.join("a.key"));

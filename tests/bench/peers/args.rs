@@ -4,12 +4,12 @@ use std::path::PathBuf;
 
 use clap::{Parser, ValueEnum};
 
-/// What is printed at the end.
+/// The output format.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
-    /// For people.
+    /// A human-readable table.
     Table,
-    /// For programs: every round's values too.
+    /// Machine-readable output that includes the values of every round.
     Json,
 }
 
@@ -24,39 +24,39 @@ pub(crate) struct Args {
     /// nginx, …)
     #[arg(long, value_delimiter = ',', value_name = "NAMES")]
     pub peers: Vec<String>,
-    /// Rounds that count; one more is run first and thrown away [default: 5, with --quick 2]
+    /// Number of measured rounds, after one warm-up round [default: 5, with --quick 2]
     #[arg(long)]
     rounds: Option<usize>,
-    /// A fifth of the work and fewer rounds: to try the harness, not to cite
+    /// Run 20% of the work and fewer rounds, to test the harness; do not cite the results
     #[arg(long)]
     pub quick: bool,
     /// How to print the result
     #[arg(long, value_enum, default_value = "table")]
     pub format: Format,
-    /// Idle connections that are opened where memory is measured [default: 9000, with --quick 2000]
+    /// Number of idle connections for memory measurements [default: 9000, with --quick 2000]
     #[arg(long)]
     connections: Option<usize>,
-    /// Another tidegate binary than the one that cargo built for this bench
+    /// Use this tidegate binary instead of the one that cargo built
     #[arg(long, value_name = "PATH", default_value = env!("CARGO_BIN_EXE_tidegate"))]
     pub tidegate: PathBuf,
-    /// A tidegate binary of before a change: it is measured beside, and ratios are to it
+    /// Also measure this baseline tidegate binary, and report ratios relative to it
     #[arg(long, value_name = "PATH")]
     pub before: Option<PathBuf>,
-    /// Another haproxy binary than the one on the path
+    /// Use this haproxy binary instead of the one on the path
     #[arg(long, value_name = "PATH", default_value = "haproxy")]
     pub haproxy: PathBuf,
-    /// Given by cargo; means nothing
+    /// Passed by cargo; ignored
     #[arg(long, hide = true)]
     bench: bool,
 }
 
 impl Args {
-    /// Rounds that count.
+    /// The number of measured rounds.
     pub(crate) fn rounds(&self) -> usize {
         self.rounds.unwrap_or(if self.quick { 2 } else { 5 }).max(1)
     }
 
-    /// `full` units of work, or a fifth of them.
+    /// `full` units of work, or 20% of that with `--quick`.
     pub(crate) fn work(&self, full: u64) -> u64 {
         if self.quick { full / 5 } else { full }
     }

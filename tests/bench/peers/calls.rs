@@ -1,4 +1,4 @@
-//! Unary calls of gRPC at a steady rate.
+//! Unary gRPC calls at a steady rate.
 
 use bytes::Bytes;
 use h2::client::SendRequest;
@@ -8,10 +8,10 @@ use crate::Fault;
 use crate::http2::Client;
 use crate::steady::{Steady, Times};
 
-/// Of requests and answers alike: not compressed, five bytes long.
+/// The request and response message: uncompressed, 5 bytes.
 const MESSAGE: &str = "\0\0\0\0\u{5}hello";
 
-/// Makes the calls; the connections take them in turn.
+/// Makes the calls, distributed round-robin over the connections.
 pub(crate) fn call(client: &Client, load: Steady) -> Result<Times, Fault> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
@@ -26,7 +26,7 @@ pub(crate) fn call(client: &Client, load: Steady) -> Result<Times, Fault> {
     })
 }
 
-/// One call, answered well or not.
+/// Makes one call and checks the response.
 async fn one(connection: SendRequest<Bytes>) -> Result<(), String> {
     let answered = async {
         let request = Request::post("http://bench/bench.Greeter/Greet")

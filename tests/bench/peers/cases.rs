@@ -15,13 +15,13 @@ mod work;
 
 use work::{Work, work};
 
-/// One figure of a case. The order is the order of a sample's values.
+/// One metric of a case. Metrics are listed in the same order as a sample's values.
 pub(crate) struct Metric {
-    /// With its unit.
+    /// The name, including the unit.
     pub name: &'static str,
-    /// Digits after the point.
+    /// The number of decimal places.
     pub digits: usize,
-    /// What the project aims at, in words.
+    /// The project's target, as text.
     pub bar: &'static str,
 }
 
@@ -31,20 +31,20 @@ pub(crate) struct Case {
     pub name: &'static str,
     /// What the client does.
     pub title: &'static str,
-    /// In this order they run.
+    /// The peers, in run order.
     pub peers: Vec<Peer>,
-    /// Ratios are to this one.
+    /// The baseline for ratios.
     pub base: Peer,
-    /// What is read.
+    /// The reported metrics.
     pub metrics: Vec<Metric>,
     work: Work,
     kind: Kind,
-    /// Where the proxy runs, and where all else does.
+    /// The CPUs for the proxy, and the CPUs for everything else.
     cpus: (Cpus, Cpus),
 }
 
 impl Case {
-    /// Programs it needs, with their packages.
+    /// The required programs and their packages.
     pub(crate) fn needs(&self) -> Vec<(&'static str, &'static str)> {
         let mut needs = match self.work {
             Work::Redis(..) | Work::RedisCrowd(_) => {
@@ -65,7 +65,7 @@ impl Case {
         needs
     }
 
-    /// Whether nginx carries TCP in it, for which it needs a module of its own.
+    /// Whether the case uses nginx as a TCP proxy, which requires the stream module.
     pub(crate) fn needs_nginx_stream(&self) -> bool {
         !self.kind.is_web() && self.peers.contains(&Peer::Nginx)
     }
@@ -75,7 +75,7 @@ const fn metric(name: &'static str, digits: usize, bar: &'static str) -> Metric 
     Metric { name, digits, bar }
 }
 
-/// What is read of requests that begin at moments of their own.
+/// The metrics for requests at a steady rate.
 fn at_steady_rate(bar: &'static str) -> Vec<Metric> {
     vec![
         metric("ms, 99 of 100 answers", 3, bar),
@@ -85,7 +85,7 @@ fn at_steady_rate(bar: &'static str) -> Vec<Metric> {
     ]
 }
 
-/// What is read of connections at rest.
+/// The metrics for idle connections.
 fn at_rest(bar: &'static str) -> Vec<Metric> {
     vec![
         metric("KB user memory per connection", 2, bar),
@@ -222,7 +222,7 @@ fn all() -> Vec<Case> {
     ]
 }
 
-/// The cases and peers that the command line asks for.
+/// The cases and peers selected on the command line.
 pub(crate) fn chosen(args: &Args) -> Result<Vec<Case>, Fault> {
     let mut cases = all();
     cases.extend(sealed::all());
@@ -264,8 +264,7 @@ pub(crate) fn measure(case: &Case, args: &Args) -> Result<Measured, Fault> {
         Proxy::start(peer, server, case.kind, case.cpus.0, &folder, args)
     };
 
-    // Memory is read from a fresh process each round: an allocator does not give back what it has
-    // had.
+    // Measure memory in a new process each round, because allocators retain freed memory.
     let fresh = matches!(case.work, Work::Idle | Work::Slow(_));
     let mut standing = Vec::new();
     if !fresh {

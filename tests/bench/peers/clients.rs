@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::Fault;
 use crate::process::{Cpus, run_client};
 
-/// Runs redis-benchmark for `ops` operations and gives operations per second as it measured them.
+/// Runs redis-benchmark for `ops` operations, and returns the operations per second it reports.
 pub(crate) fn redis_benchmark(
     at: SocketAddr,
     args: &[&str],
@@ -24,7 +24,7 @@ pub(crate) fn redis_benchmark(
     rate.ok_or_else(|| format!("redis-benchmark gave no rate: {output}").into())
 }
 
-/// What iperf3 moved.
+/// The result of an iperf3 run.
 pub(crate) struct Bulk {
     /// Received by the server.
     pub bytes: f64,
@@ -32,15 +32,14 @@ pub(crate) struct Bulk {
     pub bits_per_second: f64,
 }
 
-/// Sends through `at` as fast as it goes for `seconds`.
+/// Sends through `at` at full speed for `seconds`.
 pub(crate) fn iperf(at: SocketAddr, seconds: u64, cpus: Cpus) -> Result<Bulk, Fault> {
     let (ip, port, seconds) = (at.ip().to_string(), at.port().to_string(), seconds.to_string());
     let args = ["-c", &ip, "-p", &port, "-t", &seconds, "-J"];
     let mut attempts = 0;
     loop {
         match run_client("iperf3", &args, cpus).and_then(|output| bulk(&output)) {
-            // The server takes one test at a time and may still be busy with the end of the one
-            // before.
+            // The server runs one test at a time and may still be finishing the previous one.
             Err(_) if attempts < 20 => attempts += 1,
             result => return result,
         }

@@ -1,4 +1,4 @@
-//! Many connections that sent one request and are idle since.
+//! Many connections that send one request and then stay idle.
 
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::servers::Kind;
 use crate::tls::Client;
 use crate::{Fault, http2};
 
-/// One of them; it is only held.
+/// An idle connection.
 #[expect(dead_code, reason = "held, so that it stays open")]
 enum Stream {
     Bare(TcpStream),
@@ -23,14 +23,14 @@ enum Stream {
 /// Connections held open; closed on drop.
 pub(crate) struct Crowd {
     streams: Vec<Stream>,
-    /// Answers for connections of HTTP/2 what a proxy may ask them.
+    /// Drives the HTTP/2 connections, so that they reply to the proxy's control frames.
     _runtime: Runtime,
 }
 
 impl Crowd {
-    /// Opens `count` connections to a server (behind a proxy or not), with TLS if there is a
-    /// `client` for it. Each asks and is answered once: so it is proxied for certain, and the proxy
-    /// has already used whatever it uses for a connection that works.
+    /// Opens `count` connections to a server or proxy, with TLS if `client` is given. Each
+    /// completes one request, so the proxy has allocated everything that a working connection
+    /// needs.
     pub(crate) fn open(
         at: SocketAddr,
         kind: Kind,
@@ -51,7 +51,7 @@ impl Crowd {
         Ok(Crowd { streams, _runtime: runtime })
     }
 
-    /// How many.
+    /// The number of connections.
     pub(crate) fn len(&self) -> usize {
         self.streams.len()
     }

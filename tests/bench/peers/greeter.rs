@@ -1,4 +1,4 @@
-//! A server of gRPC that sends back what it is told.
+//! A gRPC echo server.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -11,8 +11,9 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::Fault;
 
-/// Starts it; it listens on the first `addresses` of `127.0.0.0/8` until the runtime is dropped. One that has the whole
-/// request before it answers: nginx takes an earlier answer for a broken one.
+/// Starts the server on the first `addresses` of `127.0.0.0/8`. It runs until the runtime is
+/// dropped. It reads the complete request before responding, because nginx treats an early response
+/// as an error.
 pub(crate) fn start(port: u16, addresses: usize) -> Result<Runtime, Fault> {
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     for last in 1..=u8::try_from(addresses)? {
@@ -37,7 +38,7 @@ async fn serve(socket: TcpStream) -> Result<(), h2::Error> {
     Ok(())
 }
 
-/// Whoever gives up in between sees to it himself.
+/// Echoes one call. The client is responsible for reporting aborted calls.
 async fn answer(
     request: Request<RecvStream>,
     mut respond: SendResponse<Bytes>,

@@ -1,4 +1,4 @@
-//! HTTP/2: connections of ours, and h2load.
+//! HTTP/2 clients: a built-in client and h2load.
 
 use std::net::SocketAddr;
 
@@ -14,19 +14,19 @@ use tokio_rustls::TlsConnector;
 use crate::process::{Cpus, run_client};
 use crate::{Fault, tls};
 
-/// So large that a proxy never waits for the client: what comes next is its own choice.
+/// Large enough that flow control never blocks a proxy, so the proxy alone decides the send order.
 const WINDOW: u32 = 1 << 30;
 
-/// What h2load asks for, over 64 connections with 10 requests at once on each.
+/// An h2load workload: 64 connections with 10 concurrent requests each.
 #[derive(Clone, Copy)]
 pub(crate) struct Multiplexed {
-    /// `/16k`, or any other for a small answer.
+    /// `/16k`, or any other path for a small response.
     pub path: &'static str,
-    /// How many.
+    /// The total number of requests.
     pub requests: u64,
 }
 
-/// Runs h2load with one thread; how many requests were answered per second.
+/// Runs h2load with one thread, and returns the requests per second.
 pub(crate) fn h2load(at: SocketAddr, load: Multiplexed, cpus: Cpus) -> Result<f64, Fault> {
     let (url, requests) = (format!("https://{at}{}", load.path), load.requests.to_string());
     let output = run_client("h2load", &["-t1", "-c64", "-m10", "-n", &requests, &url], cpus)?;
@@ -47,7 +47,7 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// With TLS, or in the clear by prior knowledge.
+    /// Creates a client that uses TLS, or cleartext HTTP/2 with prior knowledge.
     pub(crate) fn new(at: SocketAddr, tls: Option<&tls::Client>) -> Client {
         Client { at, tls: tls.map(|client| TlsConnector::from(client.config(b"h2"))) }
     }
@@ -57,7 +57,7 @@ impl Client {
         self.open_with(WINDOW).await
     }
 
-    /// The same with streams that take so many bytes unread.
+    /// Like `open`, with a stream window of `window` bytes.
     pub(crate) async fn open_with(&self, window: u32) -> Result<SendRequest<Bytes>, Fault> {
         let socket = TcpStream::connect(self.at).await?;
         socket.set_nodelay(true)?;
@@ -78,13 +78,13 @@ async fn begin(
     builder.initial_window_size(window).initial_connection_window_size(WINDOW).enable_push(false);
     let (requests, connection) = builder.handshake(socket).await?;
     tokio::spawn(async move {
-        // Its end fails the requests on it, which is where it is noticed.
+        // A connection error is reported through the requests that it fails.
         let _ = connection.await;
     });
     Ok(requests)
 }
 
-/// Asks for `path` and tells of each piece of the answer how long it is.
+/// Requests `path`, and reports the length of each chunk of the response.
 pub(crate) async fn get(
     requests: &SendRequest<Bytes>,
     path: &str,
@@ -99,7 +99,7 @@ pub(crate) async fn get(
     Ok(())
 }
 
-/// Asks for `path` and reads nothing of the answer but its head.
+/// Requests `path`, and reads only the response headers.
 pub(crate) async fn hold(requests: &SendRequest<Bytes>, path: &str) -> Result<RecvStream, Fault> {
     let request = Request::get(format!("https://bench{path}")).body(())?;
     let (response, _) = requests.clone().ready().await?.send_request(request, true)?;

@@ -1,4 +1,4 @@
-//! Requests of HTTP/1.1 at a steady rate, on connections that are kept.
+//! HTTP/1.1 requests at a steady rate on keep-alive connections.
 
 use std::net::SocketAddr;
 
@@ -12,7 +12,7 @@ use tokio_rustls::TlsConnector;
 use crate::steady::{Steady, Times};
 use crate::{Fault, tls};
 
-/// Asks for `path`, over TLS where there is a client for it.
+/// Requests `path`, over TLS if a TLS client is given.
 pub(crate) fn ask(
     at: SocketAddr,
     tls: Option<&tls::Client>,
@@ -32,7 +32,7 @@ pub(crate) fn ask(
     runtime.block_on(ask_over(sealed, path, load))
 }
 
-/// A connection at rest takes the next request.
+/// Sends each request on an idle connection.
 async fn ask_over<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     open: impl AsyncFn() -> Result<S, Fault>,
     path: &'static str,
@@ -55,7 +55,7 @@ async fn ask_over<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     load.run(async || at_rest.recv().await, ask).await
 }
 
-/// One request and its whole answer.
+/// Sends one request and reads the complete response.
 async fn one(
     connection: &mut (impl AsyncRead + AsyncWrite + Unpin),
     path: &str,

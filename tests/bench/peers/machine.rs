@@ -1,4 +1,4 @@
-//! The machine: what it lacks for a measurement, what it is, and what is set before one.
+//! The host: prerequisite checks, setup, and a description for the report.
 
 use std::fs;
 use std::path::Path;
@@ -12,7 +12,7 @@ use crate::cases::Case;
 
 const NGINX_STREAM: &str = "/usr/lib/nginx/modules/ngx_stream_module.so";
 
-/// Everything that is missing for `cases`, each with the way to get it.
+/// The missing prerequisites of `cases`, each with an installation hint.
 pub(crate) fn missing(cases: &[Case]) -> Vec<String> {
     let mut missing = Vec::new();
     let mut need = |program: &str, package: &str| {
@@ -59,7 +59,7 @@ pub(crate) fn prepare() -> Result<(), Fault> {
     Ok(())
 }
 
-/// How many files one process may open: the soft limit now.
+/// The current soft limit on file descriptors.
 pub(crate) fn descriptors() -> usize {
     limit_of_descriptors(0)
 }
@@ -76,7 +76,7 @@ fn cpus() -> usize {
     info.lines().filter(|line| line.starts_with("processor")).count()
 }
 
-/// The machine and the versions, for the head of the report.
+/// The host and the program versions, for the report header.
 pub(crate) fn describe(args: &Args) -> Value {
     let info = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let field = |name: &str| {
@@ -119,8 +119,8 @@ fn version(program: &Path, flag: &str) -> String {
     String::from_utf8_lossy(&text).lines().next().unwrap_or_default().trim().to_owned()
 }
 
-/// Kernel memory in slabs and in socket buffers now, in bytes. Of the whole machine: only
-/// differences on a quiet one mean something.
+/// Kernel memory in slabs and socket buffers, in bytes. The value is host-wide, so only differences
+/// on a quiet host are meaningful.
 pub(crate) fn kernel_memory() -> u64 {
     let memory = fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let slab = memory

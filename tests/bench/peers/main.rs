@@ -1,23 +1,26 @@
-//! One worker of ours against one worker of HAProxy and of nginx, side by side on this machine.
+//! Compares tidegate with HAProxy and nginx on this host, with one worker each.
 //!
 //! ```text
 //! cargo bench --bench peers [-- --case NAME]… [-- --peers a,b] [-- --rounds N] [-- --quick] [-- --format json]
 //! ```
 //!
-//! How it is measured, and why so:
+//! Method:
 //!
 //! - The proxy is pinned to CPU 0; the client, the server and this harness to CPU 1.
-//! - Peers run in turn, round after round (A B C A B C …), after one warm-up round that is thrown away. What disturbs the machine
-//!   disturbs all peers of a round alike, so ratios are taken **round by round** and then the median is shown, never the ratio of medians.
-//! - The steadiest figure on a small machine is the CPU time of the proxy's own processes (`utime + stime`, all threads,
-//!   children too) per operation: client and server are usually the bottleneck of the rate.
-//! - Clients and servers are real ones: redis-benchmark against redis-server, iperf3, wrk and h2load against nginx. Handshakes and downloads over TLS are made by a
-//!   client of ours, so that all are asked for the same key exchange and end in the same order; so are requests at a steady rate, which no client here sends.
-//! - Run by root, the proxies are started as `nobody`: the kernel is meaner to unprivileged users (pipe sizes), and production is unprivileged.
+//! - Peers are interleaved (A B C A B C …) after one discarded warm-up round. Background load
+//!   affects all peers of a round alike, so the report shows the median of the **per-round**
+//!   ratios, not the ratio of the medians.
+//! - The most stable metric on a small host is the proxy's CPU time per operation (`utime + stime`
+//!   of all threads and children). The client and server usually limit the rate.
+//! - The clients and servers are standard tools: redis-benchmark against redis-server, iperf3, and
+//!   wrk and h2load against nginx. A built-in client makes TLS handshakes and downloads, so that
+//!   every proxy gets the same key exchange and close sequence. It also sends the steady-rate
+//!   requests, which those tools do not support.
+//! - When run as root, the harness starts the proxies as `nobody`, as in production. The kernel
+//!   applies lower limits, such as pipe sizes, to unprivileged users.
 //!
-//! It installs nothing; what is missing is named together with the package that has it. Bars (the
-//! project's own aims) are printed beside the figures; nothing passes or fails here, for a shared
-//! machine has bad minutes.
+//! The harness installs nothing. It lists missing programs with their packages. The project's
+//! targets are printed next to the results but are not enforced, because shared hosts are noisy.
 
 #![allow(
     clippy::print_stderr,
@@ -47,12 +50,12 @@ use std::process::ExitCode;
 
 use clap::Parser;
 
-/// What went wrong, as a sentence.
+/// An error with a human-readable message.
 type Fault = Box<dyn std::error::Error>;
 
 fn main() -> ExitCode {
-    // `cargo test --all-targets` and nextest start benches as well, without `--bench`: they shall
-    // neither measure nor fail.
+    // `cargo test --all-targets` and nextest also run benches, without `--bench`. In that case,
+    // exit successfully without measuring.
     let bare = std::env::args().len() == 1
         || std::env::args().any(|arg| arg == "--list" || arg == "--test");
     if bare {

@@ -1,5 +1,4 @@
-//! The proxies that are compared: how each is configured and started, with one worker unless it
-//! says otherwise.
+//! Configures and starts the proxies under comparison. Each has one worker unless noted.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -23,40 +22,40 @@ mod web;
 /// A proxy that is measured.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Peer {
-    /// No proxy: what client and server can do on their one CPU.
+    /// No proxy: the maximum that the client and server reach on their shared CPU.
     Nobody,
-    /// Ours, one worker, a plain rule (counting for `/metrics` is always on).
+    /// tidegate with one worker and a plain rule. Metrics are always enabled.
     Tidegate,
-    /// The same by the binary of `--before`.
+    /// The same configuration with the `--before` binary.
     TidegateBefore,
-    /// Ours with a rate limit and connection caps far away, health checks, gossip with a second
-    /// node, and `/metrics` read every second.
+    /// tidegate with rate and connection limits that are never reached, health checks, gossip with
+    /// a second node, and a `/metrics` scrape every second.
     TidegateFull,
-    /// Ours with a bandwidth limit far away: paced, so never spliced.
+    /// tidegate with a bandwidth limit that is never reached. Pacing disables splicing.
     TidegatePaced,
-    /// Ours with passthrough: it reads the client's hello.
+    /// tidegate with TLS passthrough, which parses the ClientHello.
     TidegatePassthrough,
-    /// Ours with two workers.
+    /// tidegate with two workers.
     TidegateTwo,
-    /// Ours with 20 routes of HTTP.
+    /// tidegate with 20 HTTP routes.
     TidegateRoutes,
-    /// Ours with 2000 of them.
+    /// tidegate with 2000 HTTP routes.
     TidegateManyRoutes,
-    /// HAProxy with `option splice-auto`: it splices when it believes that it pays, which with a
-    /// fast client is never.
+    /// HAProxy with `option splice-auto`. Its heuristic never splices for a fast client.
     Haproxy,
     /// HAProxy with `option splice-request` and `splice-response`: it splices always.
     HaproxySplice,
     /// HAProxy without splicing.
     HaproxyPlain,
-    /// nginx; for TCP its stream module. For HTTP it tells the backend of the client as ours does.
+    /// nginx, with the stream module for TCP. For HTTP it sends the same forwarding headers as
+    /// tidegate.
     Nginx,
-    /// nginx for HTTP, which tells the backend nothing.
+    /// nginx for HTTP, without forwarding headers.
     NginxBare,
 }
 
 impl Peer {
-    /// Its column.
+    /// The column name in the report.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Peer::Nobody => "none",
@@ -76,7 +75,7 @@ impl Peer {
         }
     }
 
-    /// Programs it needs, with their packages. Ours is built by cargo.
+    /// The required program and its package. cargo builds tidegate.
     pub(crate) fn needs(self) -> Option<(&'static str, &'static str)> {
         match self {
             Peer::Haproxy | Peer::HaproxySplice | Peer::HaproxyPlain => {
@@ -88,17 +87,17 @@ impl Peer {
     }
 }
 
-/// A proxy that runs (or none).
+/// A running proxy, or a direct connection to the server.
 pub(crate) struct Proxy {
     /// Where the client connects.
     pub address: SocketAddr,
-    /// Its processes; nothing for "no proxy".
+    /// The proxy's processes, or `None` without a proxy.
     pub running: Option<Running>,
     _company: Option<Company>,
 }
 
 impl Proxy {
-    /// Starts `peer` before `server` on `cpus` and waits until it serves.
+    /// Starts `peer` in front of `server` on `cpus`, and waits until it is ready.
     pub(crate) fn start(
         peer: Peer,
         server: SocketAddr,
@@ -218,7 +217,7 @@ fn nginx(
     )
 }
 
-/// Its default has no TLS 1.3 yet.
+/// TLS termination settings for nginx, whose defaults do not enable TLS 1.3.
 fn nginx_ends(ends: &Certificates) -> String {
     format!(
         "ssl_protocols TLSv1.2 TLSv1.3; ssl_certificate {}; ssl_certificate_key {}; ",
@@ -231,10 +230,10 @@ fn tidegate_ends(ends: &Certificates) -> String {
     format!("\n    tls: {{ cert: \"{}\", key: \"{}\" }}", ends.certificate(), ends.key())
 }
 
-/// TLS that is none of our business, but for its hello.
+/// TLS passthrough, where only the ClientHello is parsed.
 const PASSED: &str = "\n    tls: { mode: passthrough }";
 
-/// Far above what this machine moves, so that only the cost of asking is measured.
+/// Far above this host's throughput, so that only the limiter's overhead is measured.
 const PACED: &str = "
     bandwidth_limit:
       enabled: true
@@ -270,8 +269,7 @@ fn tidegate_full(
     )
 }
 
-/// What a node is not alone with: a second node to gossip with, and someone who reads its metrics
-/// every second.
+/// Background activity for a node: a gossip peer, and a metrics scrape every second.
 struct Company {
     gossip: SocketAddr,
     stop: Arc<AtomicBool>,

@@ -1,4 +1,4 @@
-//! Child processes: started on a CPU, as a user, read from `/proc`, and never left behind.
+//! Child processes: CPU pinning, user switching, statistics from `/proc`, and cleanup.
 
 use std::fs;
 use std::io::Read;
@@ -97,8 +97,7 @@ impl Running {
         self.pids().into_iter().filter_map(cpu).sum()
     }
 
-    /// Memory that belongs to these processes alone, in bytes (private pages; what a library's text
-    /// shares is not counted).
+    /// The private memory of these processes, in bytes. Shared library pages are excluded.
     pub(crate) fn private_memory(&self) -> u64 {
         self.pids().into_iter().map(private_memory).sum()
     }
@@ -111,7 +110,7 @@ impl Running {
             .sum()
     }
 
-    /// Why it ended, if it did.
+    /// The exit status, if the process has exited.
     pub(crate) fn ended(&mut self) -> Option<String> {
         self.child.try_wait().ok().flatten().map(|status| status.to_string())
     }
@@ -125,9 +124,9 @@ impl Drop for Running {
     }
 }
 
-/// The CPU time of all threads of `pid`: the very sum that `utime + stime` of `/proc/PID/stat` is
-/// made of, but in nanoseconds where that counts ticks of 10 ms. A kernel without `schedstat` gives
-/// the ticks.
+/// The CPU time of all threads of `pid`, from `schedstat`. It equals `utime + stime` in
+/// `/proc/PID/stat`, but in nanoseconds instead of 10 ms ticks. Falls back to ticks on a kernel
+/// without `schedstat`.
 fn cpu(pid: u32) -> Option<Duration> {
     let threads = fs::read_dir(format!("/proc/{pid}/task")).ok()?.flatten();
     let exact: Option<u64> = threads
@@ -142,11 +141,11 @@ fn cpu(pid: u32) -> Option<Duration> {
     })
 }
 
-/// What follows the name in `/proc/PID/stat`: state (a letter, read as 0), parent, …; user and
-/// system time are the 11th and 12th after.
+/// The fields after the name in `/proc/PID/stat`, starting with the state (a letter, parsed as 0)
+/// and the parent. User and system time are at indexes 11 and 12.
 fn stat(pid: u32) -> Option<Vec<u64>> {
     let line = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name stands in brackets and may hold anything, blanks and brackets too.
+    // The name is in parentheses and may itself contain spaces and parentheses.
     let fields = line.rsplit_once(')')?.1.split_whitespace();
     Some(fields.map(|field| field.parse().unwrap_or(0)).collect())
 }
@@ -165,7 +164,7 @@ fn private_memory(pid: u32) -> u64 {
     kib * 1024
 }
 
-/// Runs a client to its end on `cpus` and gives its standard output.
+/// Runs a client to completion on `cpus`, and returns its standard output.
 pub(crate) fn run_client(program: &str, args: &[&str], cpus: Cpus) -> Result<String, Fault> {
     let mut child = Command::new("taskset")
         .args(["-c", cpus.list(), program])

@@ -1,19 +1,20 @@
-//! Medians, ratios round by round, the table and the JSON.
+//! The report as a table or JSON, with medians and per-round ratios.
 
 use std::fmt::Write;
 
 use serde_json::{Value, json};
 
-/// One peer's rounds: a value per metric, nothing where it has none (no proxy uses no CPU).
+/// One peer's results. A value is `None` where the metric does not apply, such as CPU time without
+/// a proxy.
 pub(crate) struct Column {
     /// The peer.
     pub peer: &'static str,
-    /// Round by round.
+    /// One value per metric for each round.
     pub rounds: Vec<Vec<Option<f64>>>,
 }
 
 impl Column {
-    /// No rounds yet.
+    /// Creates an empty column.
     pub(crate) fn new(peer: &'static str) -> Column {
         Column { peer, rounds: Vec::new() }
     }
@@ -41,9 +42,9 @@ pub(crate) struct Measured {
     pub name: &'static str,
     /// What the client did.
     pub title: &'static str,
-    /// Ratios are to this peer.
+    /// The baseline peer for ratios.
     pub base: &'static str,
-    /// Name, digits and bar of each metric.
+    /// The name, decimal places and target of each metric.
     pub bars: Vec<(&'static str, usize, &'static str)>,
     /// The peers.
     pub columns: Vec<Column>,
@@ -55,16 +56,16 @@ impl Measured {
     }
 }
 
-/// All of it.
+/// The results of all cases.
 pub(crate) struct Report {
-    /// As `machine::describe` gives it.
+    /// The output of `machine::describe`.
     pub machine: Value,
     /// In the order they ran.
     pub cases: Vec<Measured>,
 }
 
 impl Report {
-    /// Markdown, to be read in a terminal and to be put into a page as it is.
+    /// Renders Markdown that is readable in a terminal and can be pasted into the documentation.
     pub(crate) fn table(&self) -> String {
         let mut text = String::new();
         let machine = &self.machine;
@@ -97,7 +98,7 @@ impl Report {
         text
     }
 
-    /// The same and every round's values.
+    /// Renders JSON that also includes the values of every round.
     pub(crate) fn json(&self) -> Value {
         let cases: Vec<Value> = self
             .cases

@@ -1,4 +1,4 @@
-//! What stands behind the proxies, ports, and a folder for files.
+//! Backend servers, port allocation, and the temporary directory.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -15,26 +15,26 @@ use crate::process::{Cpus, Running};
 use crate::tls::{Certificates, Client};
 use crate::{greeter, web};
 
-/// How long a server or a proxy may take to answer after its start.
+/// The startup timeout for a server or a proxy.
 const START: Duration = Duration::from_secs(10);
 
 /// A folder for configurations and logs; the unprivileged proxies may write there. Removed on drop.
 pub(crate) struct Folder(tempfile::TempDir);
 
 impl Folder {
-    /// Makes it.
+    /// Creates the directory.
     pub(crate) fn new() -> Result<Folder, Fault> {
         let folder = tempfile::tempdir()?;
         fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o777))?;
         Ok(Folder(folder))
     }
 
-    /// A path in it.
+    /// The path of `name` in the directory.
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.0.path().join(name)
     }
 
-    /// Writes a file that everyone may read and gives its path.
+    /// Writes a world-readable file and returns its path.
     pub(crate) fn write(&self, name: &str, text: &str) -> Result<PathBuf, Fault> {
         let path = self.path(name);
         fs::write(&path, text)?;
@@ -56,7 +56,7 @@ pub(crate) fn free_address() -> Result<SocketAddr, Fault> {
     Err("no free port between 21000 and 26000".into())
 }
 
-/// Servers listen on `127.0.0.1` to this last byte.
+/// The number of addresses that servers listen on, starting at `127.0.0.1`.
 const ADDRESSES: usize = 6;
 
 /// Which server a case needs.
@@ -66,19 +66,19 @@ pub(crate) enum Kind {
     Redis,
     /// `iperf3 -s`.
     Iperf,
-    /// redis-server, with TLS that ends at the proxy.
+    /// redis-server, with TLS termination at the proxy.
     Ended,
-    /// redis-server, with TLS that it ends itself.
+    /// redis-server, which terminates TLS itself.
     Passed,
-    /// nginx with a few answers, see [`crate::web`].
+    /// nginx with a few fixed responses; see [`crate::web`].
     Web,
-    /// The same, with TLS that ends at the proxy.
+    /// nginx, with TLS termination at the proxy.
     WebEnded,
-    /// The same in the clear, and the proxy compresses by gzip.
+    /// nginx in plaintext, with gzip compression at the proxy.
     WebCoded,
-    /// The same over TLS, with HTTP/2 between client and proxy.
+    /// nginx, with HTTP/2 over TLS between the client and the proxy.
     Http2,
-    /// One of ours for gRPC, see [`crate::greeter`]; HTTP/2 in the clear on both sides.
+    /// The built-in gRPC server, [`crate::greeter`], with cleartext HTTP/2 on both sides.
     Grpc,
 }
 
@@ -88,12 +88,12 @@ impl Kind {
         self.ends_tls() || self == Kind::Passed
     }
 
-    /// Whether TLS ends at the proxy.
+    /// Whether the proxy terminates TLS.
     pub(crate) fn ends_tls(self) -> bool {
         matches!(self, Kind::Ended | Kind::WebEnded | Kind::Http2)
     }
 
-    /// Whether proxies read requests of HTTP.
+    /// Whether the proxies parse HTTP requests.
     pub(crate) fn is_web(self) -> bool {
         matches!(self, Kind::Web | Kind::WebEnded | Kind::WebCoded) || self.is_http2()
     }
@@ -103,7 +103,7 @@ impl Kind {
         matches!(self, Kind::Http2 | Kind::Grpc)
     }
 
-    /// Asks the server at the other end of `stream` and reads its answer.
+    /// Sends one request on `stream` and reads the response.
     pub(crate) fn ask(self, stream: &mut (impl Read + Write)) -> Result<(), Fault> {
         if self.is_web() {
             return web::ask(stream);
@@ -115,14 +115,14 @@ impl Kind {
     }
 }
 
-/// A server that runs.
+/// A running server.
 pub(crate) struct Server {
     address: SocketAddr,
     kind: Kind,
     _running: Process,
 }
 
-/// Where a server runs; it ends on drop.
+/// The process or runtime of a server, stopped on drop.
 #[expect(dead_code, reason = "held, so that it goes on")]
 enum Process {
     Outside(Running),
@@ -130,9 +130,9 @@ enum Process {
 }
 
 impl Server {
-    /// Where the peer number `nth` of a case reaches it. Each has an address to itself: connections
-    /// of the peer before, in TIME_WAIT, would otherwise hold the ports that this one needs, and
-    /// looking for a free one costs it CPU.
+    /// The server address for the `nth` peer of a case. Each peer has its own address. Otherwise
+    /// the previous peer's TIME_WAIT connections would occupy source ports, and the search for a
+    /// free port would add CPU time.
     pub(crate) fn address(&self, nth: usize) -> SocketAddr {
         match self.kind {
             Kind::Iperf => self.address,
@@ -143,7 +143,7 @@ impl Server {
         }
     }
 
-    /// Starts it on `cpus` and waits until it answers.
+    /// Starts the server on `cpus` and waits until it responds.
     pub(crate) fn start(kind: Kind, cpus: Cpus, folder: &Folder) -> Result<Server, Fault> {
         let address = free_address()?;
         if kind == Kind::Grpc {
@@ -197,8 +197,8 @@ impl Server {
         let mut running = Running::start(Path::new(program), &args, cpus, false, &log)?;
         match kind {
             Kind::Passed => until_sealed_pong(address, folder, &mut running, &log)?,
-            // A probe would be taken for a test that never begins, so its listening socket is
-            // looked up instead.
+            // iperf3 would treat a probe as a test that never starts, so look for its listening
+            // socket instead.
             Kind::Iperf => until(&mut running, &log, || listens(address.port()))?,
             _ => until_answered(address, kind, &mut running, &log)?,
         }
@@ -206,7 +206,7 @@ impl Server {
     }
 }
 
-/// Waits until the server behind `address` answers, directly or through a proxy.
+/// Waits until the server behind `address` responds, directly or through a proxy.
 pub(crate) fn until_answered(
     address: SocketAddr,
     kind: Kind,
@@ -223,7 +223,7 @@ pub(crate) fn until_answered(
     })
 }
 
-/// As [`until_answered`] of a redis, over TLS.
+/// Like [`until_answered`], for Redis over TLS.
 pub(crate) fn until_sealed_pong(
     address: SocketAddr,
     folder: &Folder,

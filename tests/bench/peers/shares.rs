@@ -1,5 +1,4 @@
-//! Many streams of one connection that download the same: what each has had of it, and when it was
-//! done.
+//! Measures fairness between streams that download the same file on one connection.
 
 use std::cell::RefCell;
 use std::time::Instant;
@@ -10,28 +9,28 @@ use futures_util::stream::FuturesUnordered;
 use crate::Fault;
 use crate::http2::{Client, get};
 
-/// What each stream asks for, and its length.
+/// The path that each stream requests, and the response length.
 const PATH: (&str, usize) = ("/256k", 256 << 10);
 
 /// How evenly streams were served.
 pub(crate) struct Shares {
-    /// Jain's index of what they had when half of all was there: 1 when all had the same, 1/n when
-    /// one had all.
+    /// Jain's fairness index when half of all bytes had arrived: 1 for equal shares, and 1/n if one
+    /// stream received everything.
     pub jain: f64,
-    /// What the least served one had then, as a part of the mean.
+    /// The smallest share at that point, as a fraction of the mean.
     pub least: f64,
-    /// Seconds until the first was done.
+    /// Seconds until the first stream finished.
     pub first: f64,
-    /// Seconds until all were.
+    /// Seconds until all streams finished.
     pub last: f64,
 }
 
-/// Downloads by `streams` at once.
+/// Runs `streams` concurrent downloads.
 pub(crate) fn download(client: &Client, streams: usize) -> Result<Shares, Fault> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let connection = client.open().await?;
-        // With its answer comes how many streams the proxy allows.
+        // The proxy's stream limit is known once the first response has arrived.
         get(&connection, "/", |_| {}).await?;
         if connection.current_max_send_streams() < streams {
             return Err(format!("only {} at once", connection.current_max_send_streams()).into());
@@ -66,11 +65,11 @@ pub(crate) fn download(client: &Client, streams: usize) -> Result<Shares, Fault>
     })
 }
 
-/// What each stream has had.
+/// The bytes received by each stream.
 struct Progress {
     had: Vec<usize>,
     left_to_half: usize,
-    /// The same when half of all was there.
+    /// A snapshot of `had` when half of all bytes had arrived.
     at_half: Option<Vec<usize>>,
 }
 

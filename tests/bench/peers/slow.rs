@@ -1,4 +1,4 @@
-//! Streams that nobody reads, beside quick ones on the same connection.
+//! Measures the effect of unread streams on fast requests on the same connection.
 
 use std::time::{Duration, Instant};
 
@@ -6,26 +6,26 @@ use crate::Fault;
 use crate::http2::{Client, get, hold};
 use crate::process::Running;
 
-/// What the slow ones ask for: far more than a client takes unread.
+/// The path for slow streams. The response is much larger than the stream window.
 const PATH: &str = "/1m";
-/// How much of it a client takes unread: what most programs leave as it is.
+/// The default HTTP/2 stream window, which most clients keep.
 const WINDOW: u32 = 65_535;
-/// Until a proxy has read of a backend what it wants to.
+/// The time allowed for a proxy to fill its buffers from the backend.
 const SETTLE: Duration = Duration::from_secs(1);
-/// Quick requests, one after the other.
+/// The number of sequential fast requests.
 const QUICK: usize = 2000;
 
-/// What slow streams cost.
+/// The cost of slow streams.
 pub(crate) struct Costs {
-    /// KB of the proxy's own memory for each.
+    /// The proxy's private memory per slow stream, in KB.
     pub memory: Option<f64>,
-    /// Milliseconds, within which 99 of 100 quick requests were answered before there were slow ones.
+    /// The p99 latency of fast requests without slow streams, in milliseconds.
     pub before: f64,
-    /// The same beside them.
+    /// The p99 latency of fast requests alongside slow streams, in milliseconds.
     pub beside: f64,
 }
 
-/// Begins `streams` downloads that are not read, and asks for small answers beside them.
+/// Starts `streams` downloads that are never read, and sends small requests alongside them.
 pub(crate) fn beside(
     client: &Client,
     streams: usize,

@@ -1,6 +1,5 @@
-//! Requests that begin at moments of their own, whether the ones before were answered or not: so an
-//! answer that comes late is counted for every request that had to wait behind it, and all proxies are
-//! asked for as much.
+//! Open-loop load: requests start on a schedule, regardless of earlier responses. A late response
+//! therefore counts against every request that it delays, and all proxies get the same load.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -11,31 +10,31 @@ use tokio::task::JoinSet;
 
 use crate::Fault;
 
-/// Requests at random moments.
+/// A workload with random arrival times.
 #[derive(Clone, Copy)]
 pub(crate) struct Steady {
-    /// A second, on average.
+    /// The mean number of requests per second.
     pub rate: u64,
-    /// Which take them.
+    /// The number of connections.
     pub connections: usize,
-    /// How long.
+    /// The duration of the run.
     pub seconds: u64,
 }
 
-/// How long requests took, each from the moment at which it was to begin.
+/// Request latencies, measured from the scheduled start of each request.
 pub(crate) struct Times {
-    /// Requests, all answered well.
+    /// The number of requests, all successful.
     pub count: usize,
-    /// Per second.
+    /// Requests per second.
     pub rate: f64,
-    /// Milliseconds.
+    /// The median latency, in milliseconds.
     pub median: f64,
-    /// Milliseconds, within which 99 of 100 were answered.
+    /// The p99 latency, in milliseconds.
     pub p99: f64,
 }
 
 impl Steady {
-    /// Makes the requests: `ask` asks on the connection that `take` gives as soon as there is one.
+    /// Runs the workload. For each request, `take` waits for a connection and `ask` sends on it.
     pub(crate) async fn run<C, A>(
         self,
         mut take: impl AsyncFnMut() -> C,
@@ -65,9 +64,9 @@ impl Steady {
         Ok(Times { count: times.len(), rate, median, p99 })
     }
 
-    /// Says when requests are to begin; the same moments for every proxy.
+    /// Emits the scheduled start times, which are the same for every proxy.
     fn tick(self, due: &UnboundedSender<Instant>) -> std::io::Result<()> {
-        // The kernel lets a thread oversleep by 50 µs, unless it asks for better.
+        // Reduce the timer slack, which is 50 µs by default.
         let thread = fs::read_link("/proc/thread-self")?;
         let id = thread.file_name().unwrap_or_default().to_string_lossy().into_owned();
         fs::write(format!("/proc/{id}/timerslack_ns"), "1")?;

@@ -1,4 +1,4 @@
-//! TLS of the clients: certificates to measure with, connections, handshakes and downloads.
+//! TLS clients: certificates, connections, handshakes and downloads.
 
 use std::fs;
 use std::io::{self, BufReader, Read, Write};
@@ -22,23 +22,24 @@ use crate::Fault;
 use crate::args::Args;
 use crate::servers::Folder;
 
-/// How long a server may take to answer.
+/// The response timeout.
 const ANSWER: Duration = Duration::from_secs(5);
-/// Handshakes under way at once: enough that a proxy has always something to do.
+/// The number of concurrent handshakes, enough to keep a proxy busy.
 const AT_ONCE: u64 = 4;
-/// What one request of a download brings.
+/// The response size of one download request.
 const PIECE: usize = 64 * 1024 * 1024;
 
-/// Where the certificate (ECDSA P-256) and its key are, in files as everyone wants to have them.
+/// The directory with the certificate (ECDSA P-256) and key, in the formats that the proxies need.
 pub(crate) struct Certificates(PathBuf);
 
 impl Certificates {
-    /// Those of `folder`, which [`Certificates::make`] has put there.
+    /// The certificates that [`Certificates::make`] created in `folder`.
     pub(crate) fn of(folder: &Folder) -> Certificates {
         Certificates(folder.path("certs"))
     }
 
-    /// Makes them by our own command. The proxies run as `nobody`, so everyone may read them.
+    /// Creates the certificates with the tidegate CLI. They are world-readable, because the proxies
+    /// run as `nobody`.
     pub(crate) fn make(folder: &Folder, args: &Args) -> Result<(), Fault> {
         let certificates = Certificates::of(folder);
         let made =
@@ -60,7 +61,7 @@ impl Certificates {
         self.0.join(name).display().to_string()
     }
 
-    /// The authority that signed it.
+    /// The CA certificate.
     pub(crate) fn authority(&self) -> String {
         self.path("ca.crt")
     }
@@ -70,23 +71,22 @@ impl Certificates {
         self.path("server.crt")
     }
 
-    /// Its key.
+    /// The server's private key.
     pub(crate) fn key(&self) -> String {
         self.path("server.key")
     }
 
-    /// Both in one file, as HAProxy wants them.
+    /// The certificate and key in one file, as HAProxy requires.
     pub(crate) fn both(&self) -> String {
         self.path("server.pem")
     }
 }
 
-/// Opens TLS connections, all by the same version and the same preference of groups (X25519) and
-/// ciphers.
+/// Opens TLS connections with a fixed version and fixed group (X25519) and cipher preferences.
 pub(crate) struct Client(Arc<ClientConfig>);
 
 impl Client {
-    /// One that speaks `version` and resumes sessions or begins a new one each time.
+    /// Creates a client for `version`, with or without session resumption.
     pub(crate) fn new(
         certificates: &Certificates,
         version: &'static SupportedProtocolVersion,
@@ -95,8 +95,8 @@ impl Client {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_file(certificates.authority())?)?;
         let mut provider = aws_lc_rs::default_provider();
-        // What OpenSSL 3.0 has too: else ours alone would be asked for a post-quantum exchange.
-        // P-256 is the certificate's, without which OpenSSL takes no TLS 1.2.
+        // Offer only groups that OpenSSL 3.0 supports, or only tidegate would do a post-quantum key
+        // exchange. For TLS 1.2, OpenSSL also requires the certificate's curve, P-256.
         provider.kx_groups = vec![aws_lc_rs::kx_group::X25519, aws_lc_rs::kx_group::SECP256R1];
         let mut config = ClientConfig::builder_with_provider(Arc::new(provider))
             .with_protocol_versions(&[version])?
@@ -108,7 +108,7 @@ impl Client {
         Ok(Client(Arc::new(config)))
     }
 
-    /// The same preferences, for `protocol`.
+    /// The client configuration with `protocol` for ALPN.
     pub(crate) fn config(&self, protocol: &[u8]) -> Arc<ClientConfig> {
         let mut config = ClientConfig::clone(&self.0);
         config.alpn_protocols = vec![protocol.to_vec()];
@@ -120,7 +120,7 @@ impl Client {
         Ok(StreamOwned::new(ClientConnection::new(Arc::clone(&self.0), name)?, socket))
     }
 
-    /// A connection that has asked a redis and was answered once; the handshake was of this kind.
+    /// Opens a connection and completes one Redis request. Also returns the handshake kind.
     pub(crate) fn open(
         &self,
         at: SocketAddr,
@@ -139,15 +139,15 @@ impl Client {
         Ok((stream, kind))
     }
 
-    /// Makes `count` connections, each with a handshake, one question and an orderly end; how many
-    /// per second.
+    /// Makes `count` connections, each with a handshake, one request and a clean close. Returns the
+    /// connections per second.
     pub(crate) fn handshakes(
         &self,
         at: SocketAddr,
         count: u64,
         kind: HandshakeKind,
     ) -> Result<f64, Fault> {
-        // The session that all others resume, where they do.
+        // Establish the session that the other connections resume, if resumption is enabled.
         self.open(at)?;
         let start = Instant::now();
         let each = count / AT_ONCE;
@@ -178,8 +178,8 @@ impl Client {
         Ok(())
     }
 
-    /// Downloads about `bytes` over one connection to a redis; how many they were and how many per
-    /// second.
+    /// Downloads about `bytes` from Redis over one connection. Returns the actual byte count and
+    /// the bytes per second.
     pub(crate) fn download(&self, at: SocketAddr, bytes: u64) -> Result<(f64, f64), Fault> {
         let socket = TcpStream::connect(at)?;
         socket.set_read_timeout(Some(ANSWER))?;

@@ -1,4 +1,4 @@
-//! HTTP: the server behind the proxies, and wrk, which asks it.
+//! The HTTP backend server and the wrk client.
 
 use std::io::{Read, Write};
 use std::net::SocketAddr;
@@ -10,12 +10,12 @@ use crate::Fault;
 use crate::process::{Cpus, Running, run_client};
 use crate::servers::{Folder, Kind, until_answered};
 
-/// What the server answers to most paths; some have a file of their own.
+/// The response body for paths that have no file.
 const SMALL: &str = "hello from the backend\n";
-/// Paths with larger answers, and their lengths.
+/// Paths with larger responses, and their lengths.
 const FILES: [(&str, usize); 3] = [("16k", 16 << 10), ("256k", 256 << 10), ("1m", 1 << 20)];
 
-/// 64 KiB and some as programs answer, which gzip makes about a fifth of.
+/// Just over 64 KiB of typical API output, which gzip reduces to about 20%.
 fn records() -> String {
     let mut random = StdRng::seed_from_u64(1);
     let mut text = String::new();
@@ -34,32 +34,32 @@ fn records() -> String {
     text
 }
 
-/// What wrk asks for.
+/// A wrk workload.
 #[derive(Clone, Copy)]
 pub(crate) struct Load {
-    /// `/16k`, `/1m`, or any other for a small answer.
+    /// `/16k`, `/1m`, or any other path for a small response.
     pub path: &'static str,
-    /// Requests at once.
+    /// The number of concurrent requests.
     pub connections: usize,
-    /// Each request has a connection of its own.
+    /// Whether each request uses a new connection.
     pub closes: bool,
-    /// Asks in turn for what is below `/r0` to so many of them.
+    /// Cycles through this number of route prefixes, starting at `/r0`.
     pub routes: Option<usize>,
-    /// Takes answers by gzip.
+    /// Whether requests accept gzip.
     pub gzip: bool,
-    /// How long.
+    /// The duration of the run.
     pub seconds: u64,
 }
 
-/// What came of it.
+/// The result of a wrk run.
 pub(crate) struct Answers {
-    /// Requests answered.
+    /// The number of completed requests.
     pub count: f64,
-    /// Per second.
+    /// Requests per second.
     pub rate: f64,
-    /// The time within which 99 of 100 were answered, in milliseconds.
+    /// The p99 latency, in milliseconds.
     pub p99: f64,
-    /// KB of each, its head included.
+    /// The size of a response in KB, including headers.
     pub size: f64,
 }
 
@@ -98,14 +98,14 @@ pub(crate) fn start(
     Ok(running)
 }
 
-/// Where an unprivileged nginx may write; its own folders belong to others.
+/// Temporary paths for an unprivileged nginx, which cannot write to its default directories.
 pub(crate) fn temporary_paths(folder: &Folder, name: &str) -> String {
     let kinds = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
     let path = |kind: &str| folder.path(&format!("{name}-{kind}")).display().to_string();
     kinds.iter().map(|kind| format!("  {kind}_temp_path {};\n", path(kind))).collect()
 }
 
-/// Asks for a small answer and reads it; the connection stays open.
+/// Requests and reads a small response. The connection stays open.
 pub(crate) fn ask(stream: &mut (impl Read + Write)) -> Result<(), Fault> {
     stream.write_all(b"GET / HTTP/1.1\r\nHost: bench\r\n\r\n")?;
     let (mut answer, mut piece) = (Vec::new(), [0; 1024]);
@@ -149,7 +149,7 @@ pub(crate) fn wrk(
     answers(&output).ok_or_else(|| format!("wrk was not answered as it should: {output}").into())
 }
 
-/// Reads what wrk prints; `None`: not all was answered well.
+/// Parses the output of wrk. Returns `None` if any request failed.
 fn answers(output: &str) -> Option<Answers> {
     if output.contains("Non-2xx") || output.contains("Socket errors") {
         return None;

@@ -1,4 +1,5 @@
-//! The cases of HTTP/2 and gRPC. Backends of the former are asked by HTTP/1.1, of the latter by HTTP/2.
+//! HTTP/2 and gRPC cases. The backends use HTTP/1.1 in the HTTP/2 cases and HTTP/2 in the gRPC
+//! cases.
 
 use super::{Case, Metric, Work, metric};
 use crate::http2::Multiplexed;
@@ -7,7 +8,7 @@ use crate::process::Cpus;
 use crate::servers::Kind;
 use crate::steady::Steady;
 
-/// Against the rivals, one worker each.
+/// A case that compares tidegate with the other proxies, one worker each.
 fn case(name: &'static str, title: &'static str, metrics: Vec<Metric>, work: Work) -> Case {
     Case {
         name,
@@ -21,7 +22,7 @@ fn case(name: &'static str, title: &'static str, metrics: Vec<Metric>, work: Wor
     }
 }
 
-/// As much as CPU 1 answers without being the bottleneck.
+/// The highest load that CPU 1 can serve without becoming the bottleneck.
 const CALLS: Steady = Steady { rate: 4000, connections: 16, seconds: 5 };
 
 pub(super) fn all() -> Vec<Case> {

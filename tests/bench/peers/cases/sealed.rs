@@ -1,4 +1,4 @@
-//! The cases with TLS: ended by the proxy, or passed through to a server that ends it.
+//! TLS termination and TLS passthrough cases.
 
 use rustls::HandshakeKind;
 use rustls::version::{TLS12, TLS13};
@@ -8,7 +8,7 @@ use crate::peers::Peer;
 use crate::process::Cpus;
 use crate::servers::Kind;
 
-/// Against the rivals, one worker each.
+/// A case that compares tidegate with the other proxies, one worker each.
 fn ended(name: &'static str, title: &'static str, metrics: Vec<Metric>, work: Work) -> Case {
     Case {
         name,
@@ -22,7 +22,7 @@ fn ended(name: &'static str, title: &'static str, metrics: Vec<Metric>, work: Wo
     }
 }
 
-/// Against a plain rule of ours, for which TLS is bytes as any other.
+/// A case that compares passthrough with a plain tidegate rule, which treats TLS as opaque bytes.
 fn passed(name: &'static str, title: &'static str, metrics: Vec<Metric>, work: Work) -> Case {
     Case {
         peers: vec![Peer::Tidegate, Peer::TidegatePassthrough],

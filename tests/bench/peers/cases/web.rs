@@ -1,4 +1,4 @@
-//! The cases of HTTP: nginx and HAProxy as they are used for it, with kept connections to the backend.
+//! HTTP cases. nginx and HAProxy use typical HTTP settings, with keep-alive to the backend.
 
 use super::{Case, Metric, Work, metric};
 use crate::peers::Peer;
@@ -7,11 +7,11 @@ use crate::servers::Kind;
 use crate::steady::Steady;
 use crate::web::Load;
 
-/// Small answers on 64 connections that are kept.
+/// Small responses on 64 keep-alive connections.
 const KEPT: Load =
     Load { path: "/", connections: 64, closes: false, routes: None, gzip: false, seconds: 5 };
 
-/// Against the rivals, one worker each.
+/// A case that compares tidegate with the other proxies, one worker each.
 fn case(name: &'static str, title: &'static str, bar: &'static str, load: Load) -> Case {
     Case {
         name,
@@ -25,7 +25,7 @@ fn case(name: &'static str, title: &'static str, bar: &'static str, load: Load) 
     }
 }
 
-/// The same work for all of them, whichever could do more: as much as CPU 1 answers without being the
+/// A case with the same load for every proxy: the highest that CPU 1 can serve without becoming the
 /// bottleneck.
 fn steady(name: &'static str, title: &'static str, path: &'static str, rate: u64) -> Case {
     Case {

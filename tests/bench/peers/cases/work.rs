@@ -1,4 +1,4 @@
-//! What is done through a proxy in one round, and what is read of it.
+//! The workload of one round, and its measurements.
 
 use std::time::{Duration, Instant};
 
@@ -19,36 +19,36 @@ use crate::tls::{Certificates, Client};
 use crate::web::{Load, wrk};
 use crate::{kept, shares, slow};
 
-/// What is done through the proxy in one round.
+/// The workload sent through the proxy in one round.
 #[derive(Clone, Copy)]
 pub(super) enum Work {
-    /// redis-benchmark with these arguments, for so many operations.
+    /// redis-benchmark with these arguments and this number of operations.
     Redis(&'static [&'static str], u64),
-    /// redis-benchmark with one connection for each of the many, for so many operations.
+    /// redis-benchmark with many connections and this number of operations.
     RedisCrowd(u64),
-    /// iperf3 for so many seconds.
+    /// iperf3 for this number of seconds.
     Bulk(u64),
-    /// Many connections at rest.
+    /// Many idle connections.
     Idle,
-    /// So many connections, each with a TLS handshake of this version and kind.
+    /// This number of connections, each with a TLS handshake of this version and kind.
     Handshakes(&'static SupportedProtocolVersion, HandshakeKind, u64),
-    /// One TLS connection over which so many bytes come.
+    /// A download of this number of bytes over one TLS connection.
     Download(u64),
     /// wrk.
     Web(Load),
     /// h2load.
     Streams(Multiplexed),
-    /// Calls of gRPC at moments that do not depend on the answers.
+    /// gRPC calls on a schedule that does not depend on the responses.
     Calls(Steady),
-    /// Requests of HTTP/1.1 for this path, likewise.
+    /// HTTP/1.1 requests for this path, on the same kind of schedule.
     Kept(&'static str, Steady),
-    /// So many streams of one connection, which all download the same.
+    /// This number of streams on one connection, all downloading the same file.
     Shares(usize),
-    /// So many that nobody reads, beside quick ones.
+    /// This number of unread streams, alongside fast requests.
     Slow(usize),
 }
 
-/// One round of one peer: a value per metric, nothing where it has none.
+/// Runs one round for one peer. Returns a value per metric, or `None` where it does not apply.
 pub(super) fn work(
     case: &Case,
     proxy: &Proxy,
@@ -152,7 +152,7 @@ fn idle(
 ) -> Result<Vec<Option<f64>>, Fault> {
     const REST: Duration = Duration::from_secs(1);
     const SETTLE: Duration = Duration::from_secs(5);
-    // What is made once, by the first connections, does not belong to each of them.
+    // Warm up, so that one-time allocations are not counted per connection.
     drop(Crowd::open(proxy.address, kind, client, 50)?);
     std::thread::sleep(REST);
     let count = args.connections().min((descriptors().saturating_sub(200)) / 2);
@@ -165,8 +165,8 @@ fn idle(
     let user = private().zip(user).map(|(after, before)| per(after, before) / 1000.0);
     let files = opened().zip(files).map(|(after, before)| per(after, before));
     let kernel = per(kernel_memory() as f64, kernel) / 1000.0;
-    // Rest begins when a proxy has done what it does for new connections: ours sets keepalive on
-    // them after five seconds.
+    // Wait until the proxy has finished setting up new connections. tidegate enables TCP keepalive
+    // on them after 5 seconds.
     std::thread::sleep(SETTLE);
     let at_rest = proxy.running.as_ref().map(|running| {
         let (start, cpu) = (Instant::now(), running.cpu());

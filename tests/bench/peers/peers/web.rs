@@ -1,4 +1,4 @@
-//! The proxies' configurations for HTTP. All keep their connections to the backend.
+//! HTTP configurations for the proxies. All use keep-alive connections to the backend.
 
 use std::net::SocketAddr;
 
@@ -9,7 +9,7 @@ use crate::web::temporary_paths;
 
 use super::{Peer, nginx_ends};
 
-/// A rule of HTTP, with routes that share the backend where the peer is to have some.
+/// An HTTP rule. If the peer has routes, they all share the backend.
 pub(super) fn tidegate_rule(peer: Peer, kind: Kind, server: SocketAddr) -> String {
     let more = match kind {
         Kind::Http2 => format!("http: {{ max_streams: {STREAMS} }}"),
@@ -32,7 +32,7 @@ pub(super) fn tidegate_rule(peer: Peer, kind: Kind, server: SocketAddr) -> Strin
     rule
 }
 
-/// What ours tells a backend unasked.
+/// The headers that tidegate sends to a backend by default.
 const TOLD: [(&str, &str); 4] = [
     ("Host", "$http_host"),
     ("X-Forwarded-For", "$proxy_add_x_forwarded_for"),
@@ -40,10 +40,11 @@ const TOLD: [(&str, &str); 4] = [
     ("X-Request-Id", "$request_id"),
 ];
 
-/// Streams that all proxies let a client have at once: a case needs as many.
+/// The concurrent stream limit for all proxies, high enough for every case.
 const STREAMS: usize = 1000;
 
-/// What nginx needs to keep its connections to a backend, and unless it is bare to tell it the same as ours.
+/// The nginx settings for backend keep-alive and, except for `NginxBare`, the same forwarding
+/// headers as tidegate.
 pub(super) fn nginx(
     peer: Peer,
     kind: Kind,
@@ -59,12 +60,12 @@ pub(super) fn nginx(
     let connections = machine::descriptors().saturating_sub(50);
     let name = format!("{}-{}", peer.name(), listen.port());
     let http2 = if kind.is_http2() { " http2" } else { "" };
-    // At the level of ours.
+    // Use the same compression level as tidegate.
     let gzip = match kind {
         Kind::WebCoded => "gzip on; gzip_comp_level 2; gzip_proxied any; gzip_types text/plain;",
         _ => "",
     };
-    // Both modules have the same directives, each with its own name before them.
+    // Both modules have the same directives, prefixed with the module name.
     let (module, pass) = match kind {
         Kind::Grpc => ("grpc", "grpc_pass grpc://backend;"),
         _ => (
