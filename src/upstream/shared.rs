@@ -79,6 +79,10 @@ struct Shared {
 
 /// What a waiting request receives.
 #[derive(Debug)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "boxing the common variant would allocate per request"
+)]
 pub(super) enum Given {
     /// A stream, and whether its connection has served a request before.
     Stream(AskedStream, bool),

@@ -161,7 +161,11 @@ fn a_node_that_leaves_is_left_and_a_node_that_vanishes_has_failed() {
     let mut nodes = three();
     let leaver = nodes.pop().unwrap();
     leaver.cluster.leaving();
-    tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(leaver.cluster.leave());
+    tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .build()
+        .unwrap()
+        .block_on(leaver.cluster.leave());
     let state = |node: &Node, name: &str| {
         states(node).into_iter().find(|(known, _)| known == name).map(|(_, state)| state)
     };

@@ -142,7 +142,7 @@ fn a_member_that_sends_too_much_is_throttled_and_the_others_are_not() {
     let to = Some(member(&fabric, 0).node);
     let mut loud = PlainCodec::new("sim", member(&fabric, 1));
     for _ in 0..10 {
-        for _ in 0..3000 {
+        for _ in 0..11_000 {
             let bytes = loud.encode(Kind::Counters, to, &rows());
             feed(&mut fabric, "10.0.0.2:9090", &bytes);
         }

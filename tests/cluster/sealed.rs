@@ -292,7 +292,7 @@ fn a_peer_that_sends_more_than_its_share_is_throttled_and_the_others_are_not() {
     let from: SocketAddr = "10.0.0.2:9090".parse().unwrap();
     let mut counter = 1_000_000;
     for _ in 0..5 {
-        for _ in 0..3000 {
+        for _ in 0..11_000 {
             counter += 1;
             let cover = AssociatedData { kind: Kind::Counters, to, counter, answer: None };
             feed(&mut fabric, 0, from, &loud.datagram(cover, &rows()).unwrap());

@@ -222,7 +222,11 @@ impl LimitSync {
     /// Whether all usage has been reported and the owner tables handed over, so this node may
     /// leave.
     pub fn has_sent_all(&self) -> bool {
-        !self.has_peers() || !self.behind && self.handover.is_done() && self.claims.is_empty()
+        !self.has_peers()
+            || !self.behind
+                && self.handover.is_done()
+                && self.claims.is_empty()
+                && self.peers_agree()
     }
 
     /// Schedules an immediate poll that reports all outstanding usage.

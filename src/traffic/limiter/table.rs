@@ -26,6 +26,7 @@ mod set;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 
@@ -33,7 +34,7 @@ use self::overflow::Overflow;
 use self::set::{DECISION, Set, WAYS};
 pub(in crate::traffic) use self::set::{Entry, KeyState, ReportState, Slot};
 use super::meter::{BucketState, Meter};
-use super::ticks::Ticks;
+use super::ticks::{Ticks, ticks_of};
 use crate::base::id::stable_hash;
 
 /// Default number of shards, which reduces lock contention between workers. A table's shard count
@@ -46,6 +47,9 @@ const MOST_SETS: usize = 1024;
 const MARKS: usize = 256;
 /// Neighboring sets that a full table searches for a refilled bucket before it evicts a key.
 const NEARBY_SETS: usize = 4;
+/// Limits that refill faster evict from a crowded set instead of using the overflow map. They lose
+/// little by that, and their decisions never allocate once the table has grown.
+const MIN_OVERFLOW_PERIOD: Duration = Duration::from_secs(5);
 
 /// A key in the table. Zero means a free slot; a hash of zero becomes one, on every node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -245,10 +249,14 @@ impl Table {
         let (way, occupant) = self.slot_for(shard, (at, key), full);
         let table_full = self.is_full();
         let (way, evicted) = match occupant {
+            Some(occupant) if !shard.uses_overflow() && occupant.slot.used > used => return None,
+            occupant if !shard.uses_overflow() => (Some(way), occupant),
             // Filling a free slot of a full table moves it back toward having no overflow.
             None if table_full => {
                 let refilled = shard.evict_refilled(at, full);
-                (Some(way), refilled.or_else(|| shard.evict_overflow(at, used)))
+                let number = at.of(shard.sets.len());
+                let evicted = refilled.or_else(|| shard.evict_overflow(at, used));
+                (Some(way), Some(evicted.or_else(|| shard.sets[number].remove_fullest(used))?))
             }
             None => (Some(way), None),
             Some(occupant) if occupant.slot.used <= full => (Some(way), Some(occupant)),
@@ -372,7 +380,7 @@ impl Table {
                 set.put(way, state);
             }
             let Some(displaced) = (if fits { other } else { Some(state) }) else { continue };
-            if displaced.slot.used > full && !self.is_full() {
+            if displaced.slot.used > full && shard.uses_overflow() && !self.is_full() {
                 shard.overflow.get_or_insert_default().insert(self.spot(displaced.key), displaced);
             } else {
                 shard.base = shard.base.max(displaced.slot.total);
@@ -437,6 +445,10 @@ impl Shard {
         self.sets.iter_mut().flat_map(Set::entries).chain(overflow)
     }
 
+    fn uses_overflow(&self) -> bool {
+        self.meter.period() >= ticks_of(MIN_OVERFLOW_PERIOD)
+    }
+
     fn evict_overflow(&mut self, at: Spot, max_used: BucketState) -> Option<KeyState> {
         self.overflow.as_mut()?.evict_near(at, max_used)
     }
@@ -446,7 +458,7 @@ impl Shard {
     fn evict_refilled(&mut self, at: Spot, full: BucketState) -> Option<KeyState> {
         let (number, sets) = (at.of(self.sets.len()), self.sets.len());
         self.evict_overflow(at, full).or_else(|| {
-            (0..=NEARBY_SETS).find_map(|n| self.sets[(number + n) % sets].remove_refilled(full))
+            (0..=NEARBY_SETS).find_map(|n| self.sets[(number + n) % sets].remove_fullest(full))
         })
     }
 }

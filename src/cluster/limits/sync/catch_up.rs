@@ -170,10 +170,15 @@ impl LimitSync {
     /// Whether the limits are loaded, and every responsive peer agrees with this node about the
     /// owners.
     pub fn is_ready(&self) -> bool {
+        self.catalog.is_some() && self.peers_agree()
+    }
+
+    /// Whether every responsive peer has the same owners as this node.
+    pub(super) fn peers_agree(&self) -> bool {
         let agrees = |(peer, status): (&Actor, &PeerStatus)| {
             !self.peers.is_responsive(*peer) || status.view == Some(self.owners.digest())
         };
-        self.catalog.is_some() && (!self.is_active() || self.catch_up.peers.iter().all(agrees))
+        !self.is_active() || self.catch_up.peers.iter().all(agrees)
     }
 
     /// Returns `None` while `key` is being fetched from the peers that may have newer usage.

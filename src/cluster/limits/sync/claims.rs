@@ -134,7 +134,9 @@ impl LimitSync {
             let batch =
                 self.claims.next_report.filter(|at| *at > now).unwrap_or(now + REPORT_DELAY);
             self.claims.next_report = Some(batch);
-            let report_at = if reserved_on_peer { batch } else { now };
+            // Requests on other nodes may be waiting to learn what became of the last token.
+            let was_last = outcome.report.level.is_some_and(|level| level < 1.0);
+            let report_at = if reserved_on_peer && !was_last { batch } else { now };
             self.claims.edit(now, outcome.report).record_outcome(outcome, report_at);
             if outcome.token != TokenUse::Released {
                 self.totals.reported += 1;

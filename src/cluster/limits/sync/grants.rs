@@ -13,6 +13,9 @@ use crate::traffic::limiter::meter::Meter;
 
 /// A level this close to a whole token counts as that token. Levels travel as 32-bit floats.
 const ROUNDING: f64 = 1e-4;
+/// From this many tokens per second, reserved tokens count as used. Waiting to see whether one is
+/// released would take about as long as waiting for the next.
+const FAST_RATE: f64 = 50.0;
 
 impl LimitSync {
     /// Handles the claims that `from` sent in request `seq`. `from` may be this node.
@@ -154,6 +157,7 @@ impl LimitSync {
             );
         }
         // Only used tokens justify a denial. Reserved tokens may still be released.
+        let level = if meter.rate() >= FAST_RATE { free - f64::from(granted) } else { level };
         let denied = elsewhere.is_some() && level + ROUNDING < 1.0;
         let used = meter.burst() - if granted > 0 { free } else { level };
         GrantRow { granted, used: used as f32, retry: granted < claim.wanted && !denied }

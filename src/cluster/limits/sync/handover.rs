@@ -202,7 +202,9 @@ impl LimitSync {
             }
             self.handover.last_progress = Some(now);
         }
-        if self.handover.unscanned.is_empty() {
+        // A leaving node remembers all former owners. Otherwise, two nodes that leave together would
+        // each rely on the other to copy the keys that they share.
+        if self.handover.unscanned.is_empty() && self.owners.members().contains(&self.own) {
             self.handover.former.clear();
         }
     }

@@ -105,9 +105,11 @@ impl Set {
         (self.keys[way], self.slots[way], self.reports[way]) = (key.0, slot, reports);
     }
 
-    /// Removes and returns a key whose bucket has refilled.
-    pub(super) fn remove_refilled(&mut self, full: BucketState) -> Option<KeyState> {
-        let way = (0..WAYS).find(|way| self.keys[*way] != 0 && self.slots[*way].used <= full)?;
+    /// Removes and returns the key with the fullest bucket, unless it has used more than `max_used`.
+    pub(super) fn remove_fullest(&mut self, max_used: BucketState) -> Option<KeyState> {
+        let occupied = (0..WAYS).filter(|way| self.keys[*way] != 0);
+        let fullest = occupied.min_by_key(|way| self.slots[*way].used);
+        let way = fullest.filter(|way| self.slots[*way].used <= max_used)?;
         let removed = self.key_state(way);
         self.keys[way] = 0;
         removed

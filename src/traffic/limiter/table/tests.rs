@@ -70,7 +70,7 @@ fn memory_follows_the_keys_that_are_needed_up_to_the_bound() {
         insert(&table, key + 1, 1, full());
     }
     assert!(table.bytes() <= 60 * KEYS, "{} B", table.bytes());
-    assert!((KEYS..KEYS + KEYS / 100).contains(&(table.held() as usize)), "{}", table.held());
+    assert_eq!(table.held(), KEYS as u64);
 }
 
 #[test]
