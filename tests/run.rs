@@ -1,4 +1,4 @@
-//! A node as a process: what it takes from the system, and how it ends.
+//! A node as a process: system resources, startup and shutdown.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -13,11 +13,11 @@ mod ports;
 
 const SOON: Duration = Duration::from_secs(30);
 
-/// A node that runs until it ends, or is killed with its test.
+/// A node process, which is killed when its test ends.
 struct Node(Child);
 
 impl Node {
-    /// Runs `file`, with at most `files` open files to begin with.
+    /// Runs a node from `file` with an initial open file limit of `files`.
     fn start(file: &Path, files: u32) -> Node {
         let program = env!("CARGO_BIN_EXE_tidegate");
         let line = format!("ulimit -Sn {files}; exec {program} run --config {}", file.display());
@@ -57,7 +57,7 @@ fn holds_within(patience: Duration, mut what: impl FnMut() -> bool) -> bool {
     true
 }
 
-/// A configuration of one rule that listens on `listen`, with `more` rules behind it.
+/// Writes a configuration with one rule that listens on `listen`, followed by the `more` rules.
 fn write(file: &Path, listen: u16, backend: u16, more: &str) {
     let text = format!(
         "shutdown_timeout: 100ms
@@ -85,7 +85,7 @@ fn open_files(id: u32) -> Option<(u64, u64)> {
     Some((words.next()?, words.next()?))
 }
 
-/// Whether SIGHUP does not end process `id`.
+/// Returns whether process `id` handles SIGHUP.
 fn catches_hangups(id: u32) -> bool {
     let status = fs::read_to_string(format!("/proc/{id}/status")).unwrap();
     let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:")).unwrap();
@@ -137,7 +137,7 @@ cluster: {{ bind_addr: \"127.0.0.1:0\", state_dir: ./state }}
 
     let _node = Node::start(&file, 256);
     assert!(holds_within(SOON, || tidegate("bans").contains("203.0.113.7")), "it is forgotten");
-    // A second process on the same directory says what is wrong, and ends.
+    // A second process that uses the same directory reports the conflict and exits.
     let other = dir.path().join("other.yaml");
     let text = fs::read_to_string(&file).unwrap();
     let text = text.replace(&admin.to_string(), &free().to_string());
@@ -157,7 +157,7 @@ fn an_end_does_not_wait_for_a_reload_that_waits_for_checks() {
     let mut node = Node::start(&file, 256);
     assert!(holds_within(SOON, || serves(listen)), "it does not come up");
 
-    // It takes the check's connection and never answers.
+    // This backend accepts the health check's connection and never responds.
     let dumb = TcpListener::bind("127.0.0.1:0").unwrap();
     let more = format!(
         "  - {{ listen: \"127.0.0.1:{}\", backends: [\"{}\"], health_check: {{ type: http, timeout: 1h }} }}
@@ -204,7 +204,7 @@ cluster: {{ bind_addr: \"127.0.0.1:0\", keys_file: ./cluster.keys }}
     tidegate("keys install");
     assert!(holds_within(SOON, || has("  1 2")), "the new key is not seen");
     tidegate("keys use 2");
-    // A signal as well reads them again.
+    // SIGHUP also reloads the files.
     node.told("-HUP");
     assert!(holds_within(SOON, || has("  2 1")), "the key in use is not seen");
 }
@@ -289,13 +289,13 @@ fn who_follows_the_events_of_a_node_goes_on_when_it_is_killed_and_starts_again()
     assert!(said.contains("is not responding") && said.contains("reconnected"), "{said}");
 }
 
-/// A certificate of its own making for `localhost`, and its key.
+/// A self-signed certificate for `localhost`, and its key.
 fn certificate() -> [String; 2] {
     let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     [made.cert.pem(), made.signing_key.serialize_pem()]
 }
 
-/// What `tidegate status` says of the node whose admin listens on `port`.
+/// The output of `tidegate status` for the node with admin port `port`.
 fn status(port: u16) -> String {
     let mut command = Command::new(env!("CARGO_BIN_EXE_tidegate"));
     command.arg("status").env("TIDEGATE_ADMIN", format!("127.0.0.1:{port}"));
@@ -403,7 +403,7 @@ rules: [{{ listen: \"127.0.0.1:{listen}\", backends: [\"{}\"], tls: {{ cert: a.c
     node.told("-TERM");
     node.ended_within(SOON).expect("it lives on");
 
-    // The file is broken, and so is what it names.
+    // Corrupt the configuration file and the files that it references.
     fs::write(&file, "rules: nonsense").unwrap();
     fs::remove_file(&key).unwrap();
     let mut plain = Node::start(&file, 256);
@@ -425,7 +425,7 @@ rules: [{{ listen: \"127.0.0.1:{listen}\", backends: [\"{}\"], tls: {{ cert: a.c
     let replaced = || !serves(first) && !shown().contains("LAST GOOD");
     assert!(holds_within(SOON, replaced), "{}", shown());
 
-    // What cannot be had is refused by a running node, and so by one that starts.
+    // A running node rejects a configuration whose port is in use, and so does a starting node.
     let now_kept = || fs::read_to_string(&kept).unwrap().contains(&format!(":{second}"));
     assert!(holds_within(SOON, now_kept), "the mended one is not kept");
     let taken = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
@@ -488,7 +488,7 @@ rules: [{{ listen: \"127.0.0.1:{listen}\", backends: [\"127.0.0.1:1\"], health_c
     let mut first = String::new();
     BufReader::new(follower.0.stdout.take().unwrap()).read_line(&mut first).unwrap();
     assert!(first.contains("Z  node_started"), "{first}");
-    // Its reader is gone, and nothing happens that it could write.
+    // The follower must exit when its reader is gone, even with nothing to write.
     assert!(follower.ended_within(SOON).expect("it follows on").success());
 }
 
@@ -554,7 +554,7 @@ fn an_address_that_the_host_does_not_have_yet_keeps_no_rule_from_starting() {
     let dir = tempfile::tempdir().unwrap();
     let [file, log] = ["lb.yaml", "log"].map(|name| dir.path().join(name));
     let (listen, admin, health) = (free(), free(), free());
-    // Of an address of documentation, which no host has.
+    // Use an address reserved for documentation, which no host has.
     let text = format!(
         "admin: {{ listen: \"127.0.0.1:{admin}\", health_endpoint: \"127.0.0.1:{health}\" }}
 rules:
@@ -570,7 +570,7 @@ rules:
     let once = || said().matches("not assigned to this host yet").count() == 1;
     assert!(holds_within(SOON, once) && said().contains("listen=192.0.2.7:"), "{}", said());
 
-    // Whoever is in front hears of it without a token.
+    // A load balancer in front can see this state without a token.
     let mut front = std::net::TcpStream::connect(("127.0.0.1", health)).unwrap();
     front.write_all(b"GET / HTTP/1.0\r\n\r\n").unwrap();
     let mut answer = String::new();
@@ -580,7 +580,7 @@ rules:
         "{answer}"
     );
 
-    // Peers call a node by an address of its own.
+    // The cluster address must be local, because peers connect to it.
     let text = text.replace(&admin.to_string(), &free().to_string())
         + "cluster: { bind_addr: \"192.0.2.7:0\", insecure: true }\n";
     fs::write(&file, text.replace(&health.to_string(), &free().to_string())).unwrap();
@@ -604,7 +604,7 @@ fn a_check_finds_an_access_log_that_no_start_could_open() {
         );
         fs::write(&file, text).unwrap();
         let mut program = Command::new(env!("CARGO_BIN_EXE_tidegate"));
-        // Relative paths begin where the file is, also when it is named without a directory.
+        // Paths are relative to the configuration file, even if it is named without a directory.
         let done = program.args([command, "lb.yaml"]).current_dir(dir.path()).output().unwrap();
         (done.status.code(), String::from_utf8([done.stdout, done.stderr].concat()).unwrap())
     };
@@ -619,11 +619,11 @@ fn a_check_finds_an_access_log_that_no_start_could_open() {
     fs::create_dir(&logs).unwrap();
     assert_eq!(said("check", "logs/access.log").0, Some(0));
     assert!(!logs.join("access.log").exists(), "a check leaves nothing behind");
-    // The unit of the package makes this one.
+    // The packaged systemd unit creates this directory.
     assert_eq!(said("check", "/var/log/tidegate/access.log").0, Some(0));
 }
 
-/// Only root can take the rights of another user.
+/// Only root can switch to another user.
 #[test]
 fn a_check_by_the_rights_of_the_nodes_user_finds_files_that_it_cannot_use() {
     use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
@@ -661,7 +661,7 @@ rules: [{ listen: \"127.0.0.1:8001\", backends: [\"127.0.0.1:1\"] }]
     assert_eq!(check(&["--as", "nobody"]), check(&[]));
 }
 
-/// What answers at `address`, an HTTP backend behind a TCP rule.
+/// Returns the response from `address`, a TCP rule with an HTTP backend.
 fn answer(address: &str) -> String {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(SOON)).unwrap();
@@ -701,26 +701,26 @@ fn the_first_file_runs_at_once_also_from_standard_input() {
     let mut init = Command::new(env!("CARGO_BIN_EXE_tidegate"));
     init.args(["init", "--listen", &format!("127.0.0.1:{listen}")]).current_dir(dir.path());
     assert!(init.output().unwrap().status.success());
-    // Its admin listener is where other nodes of this machine may have theirs.
+    // Other nodes on this host may use the same admin address.
     let text = fs::read_to_string(dir.path().join("lb.yaml")).unwrap();
     let text = format!("{text}\nadmin: {{ listen: \"127.0.0.1:{admin}\" }}\n");
     let mut run = Command::new(env!("CARGO_BIN_EXE_tidegate"));
     run.args(["run", "-c", "-"]).current_dir(dir.path()).stdin(Stdio::piped());
     let mut node = Node(run.spawn().unwrap());
-    // Log rotation does not ask whether a node has read its configuration.
+    // Log rotation may send SIGHUP before a node has read its configuration.
     assert!(holds_within(SOON, || catches_hangups(node.0.id())), "it does not wait for SIGHUP");
     node.told("-HUP");
     node.0.stdin.take().unwrap().write_all(text.as_bytes()).unwrap();
     assert!(holds_within(SOON, || serves(listen)), "it does not come up");
     let works = || answer(&format!("127.0.0.1:{listen}")) == "tidegate runs";
     assert!(works(), "it does not answer");
-    // What came through a pipe cannot be read again.
+    // A configuration read from a pipe cannot be reloaded.
     let refused = reload(admin);
     assert_eq!(refused.status.code(), Some(1));
     let said = String::from_utf8(refused.stderr).unwrap();
     assert!(said.contains("cannot reload a configuration"), "{said}");
     node.told("-HUP");
-    // Signals are taken in order: whoever is told afterwards finds what came of it.
+    // Signals are handled in order, so a later status request sees the result.
     let good = || !status(admin).contains("config file") && status(admin).contains("ready");
     assert!(good() && works(), "{}", status(admin));
 }
@@ -729,7 +729,7 @@ fn the_first_file_runs_at_once_also_from_standard_input() {
 struct Manager(UnixDatagram);
 
 impl Manager {
-    /// The next message with the line `wanted`, whole.
+    /// Returns the next complete message that contains the line `wanted`.
     #[track_caller]
     fn hears(&self, wanted: &str) -> String {
         let until = Instant::now() + SOON;

@@ -1,5 +1,5 @@
-//! A small balancer: clients are known by their certificates, or by their addresses, and short rules
-//! say who may use what.
+//! A small balancer that identifies clients by certificate or address, and authorizes them with
+//! simple rules.
 //!
 //! ```sh
 //! cargo run --example balancer -- 127.0.0.1:8000 127.0.0.1:9001 127.0.0.1:9002
@@ -25,12 +25,12 @@ use tidegate::traffic::{Authorization, AuthorizationPlan, Permission, Way, parse
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
-/// A client that says nothing is not waited for.
+/// Handshake timeout, so that a silent client cannot keep its connection open.
 const HANDSHAKE: Duration = Duration::from_secs(10);
 
 type Fault = Box<dyn Error + Send + Sync>;
 
-/// What all connections share.
+/// State shared by all connections.
 struct Program {
     balancer: Balancer,
     backends: Vec<SocketAddr>,
@@ -101,7 +101,7 @@ impl Program {
     }
 }
 
-/// TLS for clients with certificates, from the files that `tidegate certs` makes.
+/// Configures mutual TLS from the files that `tidegate certs` generates.
 fn mutual_tls(dir: &Path) -> Result<Terminator, Fault> {
     let (cert, key) = (dir.join("server.crt"), dir.join("server.key"));
     let certificate = Arc::new(Certificate::read(CertificateFiles { cert, key, ocsp: None })?);

@@ -1,7 +1,7 @@
-//! Programs that were written against 0.1.0 compile, and do what they did.
+//! Programs written against 0.1.0 still compile and behave the same.
 #![allow(deprecated, reason = "names of 0.1.0")]
 
-/// `examples/balancer.rs` as it was.
+/// `examples/balancer.rs` from 0.1.0.
 #[allow(dead_code, reason = "it is compiled, not run")]
 mod balancer;
 

@@ -1,5 +1,5 @@
-//! A limiter asks for memory as clients come that it has to remember, up to its bound, and its
-//! decisions then ask for none: so a flood cannot make the process grow beyond that.
+//! A limiter allocates memory for new clients up to its bound. After that, its decisions do not
+//! allocate, so a flood cannot grow the process further.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -11,23 +11,23 @@ use tidegate::traffic::{Limiter, MAX_KEYS};
 
 use crate::flood::plan;
 
-/// The system's allocator, counted by thread.
+/// Wraps the system allocator and counts allocations per thread.
 struct Counting;
 
 thread_local! {
-    /// How often, and for how many bytes.
+    /// Number of allocations and total bytes.
     static ASKED: Cell<(u64, usize)> = const { Cell::new((0, 0)) };
 }
 
 fn count(bytes: usize) {
-    // A thread that ends has nothing to count in any more.
+    // The thread-local counter is unavailable while a thread exits.
     let _ = ASKED.try_with(|asked| {
         let (times, sum) = asked.get();
         asked.set((times + 1, sum + bytes));
     });
 }
 
-/// What `work` asks for.
+/// Returns the number of allocations and bytes that `work` requests.
 fn asked(work: impl FnOnce()) -> (u64, usize) {
     let before = ASKED.get();
     work();
@@ -72,14 +72,14 @@ fn a_flood_of_decisions_asks_for_no_memory_once_the_table_has_grown() {
     let flood = |from: u32| {
         for n in from..from + 500_000 {
             let now = start + Duration::from_micros(2) * n;
-            // New ones, known ones that are let in, and one that is refused.
+            // A new client, a known client that is admitted, and a client that is rejected.
             for n in [n, n / 2, 3] {
                 limiter.admit(client(n), now);
             }
         }
     };
-    // Each of 64 shards doubles its sets from 1 to 128, and half of what it asks for is in use then;
-    // once, there are evicted keys to be told of.
+    // Each of the 64 shards doubles its sets from 1 to 128, so half of the allocated bytes stay in
+    // use. One more allocation reports evicted keys.
     let (times, bytes) = asked(|| flood(0));
     assert!(times <= 64 * 8 + 1, "{times} allocations while the table grows");
     assert!(bytes <= 2 * 57 * 65_536, "{bytes} B while the table grows");

@@ -37,8 +37,8 @@ fn seeded(otherwise: u64) -> StdRng {
     StdRng::seed_from_u64(seed)
 }
 
-/// A million new keys in one second, among them clients who ask `abuse` times their rate and
-/// clients who keep to 0.8 of it.
+/// Sends a million new keys in one second, mixed with clients at `abuse` times their rate limit and
+/// clients at 80% of it.
 fn flood(rate: f64, burst: f64, abuse: f64, max_keys: u32) {
     let mut rng = seeded(9);
     let plan = plan(rate, burst, max_keys);

@@ -1,4 +1,4 @@
-//! A limiter alone under a flood. Several of them, and the gossip between them, are in
+//! A single limiter under a flood. Tests of multiple limiters and their gossip are in
 //! `tests/cluster`. Every run prints its seed; set `SIM_SEED` to replay one.
 
 mod allocations;

@@ -1,5 +1,4 @@
-//! Listeners that go, rules that change, the end of everything, and how each side learns of
-//! an end without a word from the other.
+//! Listener removal, rule changes, shutdown, and how each side detects that its peer is gone.
 
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -54,10 +53,10 @@ async fn a_connection_in_the_queue_of_a_removed_listener_is_served() {
     for round in 0..5 {
         let backend = Backend::greeting("!").await;
         let proxy = Proxy::before(&[backend.address]).await;
-        // Known to the accept loop before the rule goes away.
+        // Ensure that the accept loop knows the listener before the rule is removed.
         proxy.connect().await.read_u8().await.unwrap();
         proxy.connect().await.read_u8().await.unwrap();
-        // Connected, as far as the clients know, but perhaps not yet accepted.
+        // These clients are connected, but may still be in the accept queue.
         let mut clients = Vec::new();
         for _ in 0..200 {
             clients.push(proxy.connect().await);
@@ -123,7 +122,7 @@ async fn dropping_the_workers_ends_their_threads_and_connections() {
     until("the backend was let go", || backend.connections() == 1).await;
 }
 
-/// Reads to the end: how much, and by what error it ended, if it was no orderly end.
+/// Reads until the connection closes. Returns the byte count and the error, if any.
 async fn taken(mut stream: TcpStream) -> (usize, Option<ErrorKind>) {
     let (mut sum, mut buf) = (0, vec![0; 64 * 1024]);
     loop {
@@ -135,13 +134,13 @@ async fn taken(mut stream: TcpStream) -> (usize, Option<ErrorKind>) {
     }
 }
 
-/// Sends `much` and dies by a reset, as far as it comes.
+/// Sends up to `much` bytes, then resets the connection.
 async fn send_and_die(mut stream: TcpStream, much: usize) {
     let _ = stream.write_all(&vec![0; much]).await;
     SockRef::from(&stream).set_linger(Some(Duration::ZERO)).unwrap();
 }
 
-/// Copied and spliced.
+/// One size that is copied and one that is spliced.
 const SIZES: [usize; 2] = [300_000, 4_000_000];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -203,7 +202,7 @@ async fn a_session_that_we_cut_ends_by_a_reset_on_both_sides() {
         let backend = Backend::start(move |mut stream| {
             let sender = sender.clone();
             async move {
-                // Half of an answer, after which it hangs.
+                // Send a partial response, then hang.
                 stream.write_u8(0).await.unwrap();
                 sender.send(taken(stream).await.1).await.unwrap();
             }
@@ -255,8 +254,8 @@ async fn a_side_that_ended_and_vanished_is_released_while_the_other_is_silent() 
     }
 }
 
-/// Ends its half, and is there no more: by a reset, as keepalive gets it from a machine that knows
-/// the connection no longer.
+/// Half-closes and then resets the connection. The reset simulates the reply to a keepalive probe
+/// from a host that has forgotten the connection.
 async fn end_and_vanish(mut stream: TcpStream) {
     stream.shutdown().await.unwrap();
     SockRef::from(&stream).set_linger(Some(Duration::ZERO)).unwrap();

@@ -1,4 +1,5 @@
-//! The balancer as a library: a program accepts, and gives the client's identity and permissions.
+//! The balancer as a library: the application accepts connections and supplies each client's
+//! identity and permissions.
 
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
@@ -21,13 +22,13 @@ use crate::support::{SOON, bytes, until};
 
 type Serving = JoinHandle<Result<Served, BalanceError>>;
 
-/// A program of its own around a balancer.
+/// An application that embeds a balancer.
 struct Program {
     listener: TcpListener,
     balancer: Arc<Balancer>,
 }
 
-/// Without checks and ejection, so that only clients connect to backends.
+/// Disables health checks and ejection, so that only clients connect to backends.
 fn builder(backends: &[SocketAddr]) -> BalancerBuilder {
     Balancer::builder()
         .backends(backends.iter().copied())
@@ -35,7 +36,7 @@ fn builder(backends: &[SocketAddr]) -> BalancerBuilder {
         .outlier(OutlierPlan { failures: 0, ..OutlierPlan::default() })
 }
 
-/// Checks a hundred times a second.
+/// Runs a health check every 10 ms.
 fn checked_often() -> CheckPlan {
     CheckPlan { interval: Duration::from_millis(10), ..CheckPlan::default() }
 }
@@ -46,7 +47,7 @@ impl Program {
         Program { listener, balancer: Arc::new(builder.start().unwrap()) }
     }
 
-    /// A client called `id`, and how it is served.
+    /// Connects a client with identity `id`, and returns it with the task that serves it.
     async fn client(&self, id: &str, allowed: &[SocketAddr]) -> (TcpStream, Serving) {
         let client = TcpStream::connect(self.listener.local_addr().unwrap()).await.unwrap();
         let (stream, _) = self.listener.accept().await.unwrap();
@@ -66,7 +67,7 @@ async fn ended(serving: Serving) -> Result<Served, BalanceError> {
     timeout(SOON, serving).await.expect("it is still served").unwrap()
 }
 
-/// The client reads an orderly end, though the bytes it sent were never read.
+/// Asserts that the client sees a clean close, although the bytes it sent were never read.
 async fn reads_the_end(mut client: TcpStream) {
     client.write_all(&bytes(4096, 1)).await.unwrap();
     let read = timeout(SOON, client.read(&mut [0; 8])).await.unwrap();
@@ -82,7 +83,7 @@ async fn the_least_loaded_of_the_allowed_is_chosen_and_the_others_are_never_dial
     let (mut stays, _serving) = program.client("client.a", &allowed).await;
     let busy = if stays.read_u8().await.unwrap() == b'1' { &one } else { &two };
     let free = if busy.address == one.address { &two } else { &one };
-    // Turns would go back and forth.
+    // Round robin would alternate between the backends.
     for round in 1..=4 {
         let (mut client, serving) = program.client("client.a", &allowed).await;
         client.read_u8().await.unwrap();
@@ -229,7 +230,7 @@ async fn bytes_stay_whole_where_tasks_change_threads() {
                 write.write_all(&sent).await.unwrap();
                 write.shutdown().await.unwrap();
             };
-            // Now and then the reader is too slow, so that bytes lie in buffers and pipes.
+            // The reader pauses occasionally, so that bytes accumulate in buffers and pipes.
             let read = async {
                 for piece in got.chunks_mut(256 * 1024) {
                     tokio::task::yield_now().await;

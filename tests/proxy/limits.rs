@@ -1,4 +1,4 @@
-//! Limits: which clients are refused, and how a refusal looks to them.
+//! Limits: which clients are rejected, and what they observe.
 
 use std::io::ErrorKind;
 use std::num::{NonZeroU32, NonZeroU64};
@@ -18,7 +18,7 @@ use crate::support::proxy::{Proxy, plan};
 use crate::support::{bytes, until};
 use crate::upstream::reset;
 
-/// `burst` connections at once, then `rate` per second.
+/// Allows a burst of `burst` connections, then `rate` per second.
 pub(crate) fn limited(plan: &mut RulePlan, rate: f64, burst: f64, action: Action) {
     plan.rate_limit = Some(LimitPlan {
         id: LimitId::of_rule(&plan.name),
@@ -45,7 +45,7 @@ async fn over_the_rate_reject_ends_the_connection_in_order() {
     }
     for _ in 0..3 {
         let mut refused = proxy.connect().await;
-        // A client that talks first must read an end, not a reset, though its bytes were never
+        // A client that sends first must see EOF rather than a reset, although its bytes were never
         // read.
         refused.write_all(&bytes(4096, 1)).await.unwrap();
         assert_eq!(refused.read(&mut [0; 8]).await.unwrap(), 0);
@@ -61,7 +61,7 @@ async fn over_the_rate_drop_resets_the_connection() {
     limited(&mut plan, 0.001, 1.0, Action::Drop);
     let proxy = Proxy::of(plan).await;
     proxy.connect().await.read_u8().await.unwrap();
-    // Quick as it is, the reset may come before the client has seen that it was connected.
+    // The reset may arrive before `connect` returns.
     let refused = async { TcpStream::connect(proxy.address).await?.read(&mut [0; 8]).await };
     assert_eq!(refused.await.unwrap_err().kind(), ErrorKind::ConnectionReset);
     proxy.has_ended("rate_limited", 1).await;
@@ -79,7 +79,7 @@ async fn over_the_rate_delay_lets_some_wait_for_a_token_and_rejects_the_rest() {
     for _ in 0..5 {
         let mut client = proxy.connect().await;
         clients.push(tokio::spawn(async move { client.read(&mut [0; 1]).await.unwrap() }));
-        // One after the other, so that it is known which one waits.
+        // Connect sequentially, so that the test knows which client waits.
         until("it was accepted", || proxy.counts().connections == clients.len() as u64).await;
     }
     let mut served = 0;

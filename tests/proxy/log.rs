@@ -133,7 +133,7 @@ async fn a_handshake_is_a_time_of_its_own_and_no_waiting_for_a_backend() {
     let rule = RulePlan { tls: Some(tls), ..plan(&[backend.address]) };
     let proxy = Proxy::with(rule, TcpOptions::default(), Some(log(dir.path()))).await;
     let client = proxy.connect().await;
-    // It takes its time to greet.
+    // The backend delays its greeting.
     tokio::time::sleep(Duration::from_millis(80)).await;
     let config = Arc::new(authority.client(TLS13, None));
     let mut client = over(&config, client, "localhost").await.unwrap();
@@ -148,7 +148,7 @@ async fn a_handshake_is_a_time_of_its_own_and_no_waiting_for_a_backend() {
     assert!(wait < 80.0 && (80.0..=total - wait).contains(&handshake), "{line}");
 }
 
-/// An operator who is called because of a certificate must find in the log what is wrong with it.
+/// An operator who is paged about a certificate must find the cause in the log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_connection_refused_in_its_handshake_is_logged_with_its_name_and_the_reason() {
     let dir = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! Many connections at once.
+//! Many concurrent connections.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

@@ -1,4 +1,4 @@
-//! Bytes go through unchanged, and ends where they belong.
+//! Bytes and connection closes are relayed unchanged.
 
 use std::time::{Duration, Instant};
 
@@ -90,7 +90,7 @@ async fn a_slow_reader_gets_everything() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bytes_of_one_connection_never_reach_another() {
-    // Clients that go while bytes for them lie in a pipe leave it behind full.
+    // A client that disconnects during a splice leaves unread bytes in the pipe.
     const MUCH: usize = 8 * 1024 * 1024;
     let backend = Backend::start(|mut stream| async move {
         let seed = stream.read_u8().await.unwrap();

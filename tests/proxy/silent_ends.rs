@@ -1,5 +1,5 @@
-//! Backends that accept and end at once: their checks pass, and under least connections they would get
-//! everybody.
+//! Backends that accept connections and close them immediately. They pass health checks, and least
+//! connections would send them all traffic.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -42,12 +42,12 @@ async fn ejected(proxy: &Proxy) -> usize {
     backends.iter().filter(|backend| backend.state == BackendState::Ejected).count()
 }
 
-/// 147 of 150 sessions went to the one that served nobody.
+/// Without detection, the broken backend received 147 of 150 sessions.
 #[tokio::test]
 async fn a_backend_that_serves_nobody_is_ejected_by_the_third_client() {
     let (closing, echo) = (closing().await, Backend::echo().await);
     let proxy = Proxy::of(ejecting(&[closing.address, echo.address])).await;
-    // The other one is busy.
+    // Keep the healthy backend busy.
     let mut held = Vec::new();
     while held.is_empty() {
         let mut client = proxy.connect().await;
@@ -67,7 +67,7 @@ async fn a_backend_that_serves_nobody_is_ejected_by_the_third_client() {
 #[tokio::test]
 async fn one_client_ejects_nobody_and_an_answer_begins_the_count_anew() {
     let picky = Backend::start(|mut stream| async move {
-        // It serves who says `ping`.
+        // The backend serves only clients that send `ping`.
         let mut said = [0; 4];
         if stream.read_exact(&mut said).await.is_ok() && said == *b"ping" {
             let _ = stream.write_all(&said).await;
@@ -95,7 +95,7 @@ async fn one_client_ejects_nobody_and_an_answer_begins_the_count_anew() {
     scan(13).await;
     scan(14).await;
     assert_eq!(ejected(&proxy).await, 0, "it has answered meanwhile");
-    // A client that ends first has got what it wanted.
+    // A session that the client closes first is not a backend failure.
     for from in 20..30 {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind((IpAddr::from([127, 0, 0, from]), 0).into()).unwrap();

@@ -1,5 +1,5 @@
-//! Accepting survives a process without descriptors. Needs a process of its own, whose limit can be
-//! lowered: the test starts itself again in a shell that has lowered it.
+//! The accept loop survives file descriptor exhaustion. The test needs its own process, so it runs
+//! itself again in a shell with a lower limit.
 
 use std::fs::File;
 use std::process::Command;
@@ -42,12 +42,13 @@ fn without_descriptors_accepting_pauses_and_goes_on_when_some_come_back() {
 
 async fn starved() {
     let backend = Backend::greeting("!").await;
-    // The backend starves as well: a session that it could not accept ends by the idle timeout.
+    // The backend also runs out of descriptors. The idle timeout ends sessions that it cannot
+    // accept.
     let idle_timeout = Duration::from_millis(500);
     let proxy = Proxy::of(RulePlan { idle_timeout, ..plan(&[backend.address]) }).await;
-    // Clients and backend live in this process too: when no client can be made, perhaps exactly
-    // all descriptors serve somebody and nobody waits. Then one that was kept back makes one more
-    // client, for whom accepting has none.
+    // The clients and the backend share this process, so descriptors may run out with no connection
+    // waiting to be accepted. Releasing a reserved descriptor then allows one more client, which
+    // the proxy has no descriptor to accept.
     let mut kept_back: Vec<File> = (0..16).map(|_| File::open("/dev/null").unwrap()).collect();
     let mut clients = Vec::new();
     let starve = async {
@@ -56,7 +57,8 @@ async fn starved() {
                 Ok(client) => clients.push(client),
                 Err(_) => {
                     kept_back.pop();
-                    // Poll: dials and accepts that failed give descriptors back meanwhile.
+                    // Poll, because failed connects and accepts release descriptors in the
+                    // meantime.
                     tokio::time::sleep(Duration::from_millis(5)).await;
                 }
             }
@@ -64,7 +66,7 @@ async fn starved() {
     };
     timeout(SOON, starve).await.expect("accepting never paused for want of descriptors");
     drop((clients, kept_back));
-    // And it has not died: new clients are served.
+    // The accept loop has survived and serves new clients.
     let served = async {
         loop {
             if let Ok(mut client) = TcpStream::connect(proxy.address).await

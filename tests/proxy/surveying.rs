@@ -1,4 +1,4 @@
-//! Live connections tell what they are doing, and end when an operator wants it.
+//! Live connections report their state, and an operator can close them.
 
 use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
@@ -43,7 +43,7 @@ async fn kill(proxy: &Proxy, filter: ConnectionFilter) -> u64 {
     matched
 }
 
-/// Whether the connection ends, in order or by a reset.
+/// Returns whether the connection closes, cleanly or with a reset.
 async fn ends(client: &mut TcpStream) -> bool {
     let mut rest = Vec::new();
     tokio::time::timeout(SOON, client.read_to_end(&mut rest)).await.is_ok()
@@ -62,7 +62,7 @@ async fn a_connection_tells_who_it_is_and_what_it_has_carried() {
     assert_eq!(one.client.0, client.local_addr().unwrap());
     assert_eq!((one.listener.0, &*one.rule.0), (proxy.address, "web"));
     assert_eq!(one.backends.iter().map(|backend| backend.0).collect::<Vec<_>>(), [backend.address]);
-    // Counted to the last byte, though counts are reported once a second.
+    // The byte counts are exact, although metrics are updated only once per second.
     assert_eq!((one.up, one.down, one.protocol.label()), (5, 5, "tcp"));
     assert!(one.idle.unwrap() <= one.age);
 
@@ -109,7 +109,7 @@ async fn connections_end_by_whichever_filter_names_them_and_only_those() {
 
 #[tokio::test]
 async fn a_client_that_still_reads_what_a_dead_backend_sent_can_be_ended() {
-    // Goes to the proxy at once, but not into the client's buffer.
+    // Fits in the proxy's buffers, but not in the client's receive buffer.
     const MUCH: usize = 50_000;
     let backend = Backend::start(|mut stream| async move {
         stream.read_u8().await.unwrap();
@@ -136,7 +136,7 @@ async fn an_http_connection_tells_how_far_its_request_is() {
     let backend = Backend::start(|mut stream| async move {
         let mut head = [0; 4096];
         while let Ok(1..) = stream.read(&mut head).await {
-            // Answers in steps, as the client asks for them by more of its body.
+            // Respond in steps, each triggered by more of the request body.
             stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\nabc").await.unwrap();
             let _ = stream.read(&mut head).await;
         }
@@ -200,7 +200,7 @@ async fn a_request_without_an_answer_is_told_from_one_that_waits_for_a_backend()
     in_state(&proxy, "answering").await;
     let mut second = proxy.connect().await;
     second.write_all(request).await.unwrap();
-    // They tell their age one after the other, so either may look older.
+    // Connections report their age at slightly different times, so either may appear older.
     let in_order = async || {
         let mut all = all(&proxy).await;
         all.sort_by_key(|one| one.activity.label());
@@ -212,7 +212,7 @@ async fn a_request_without_an_answer_is_told_from_one_that_waits_for_a_backend()
     assert!(in_order().await[1].backends.is_empty());
 }
 
-/// More of them than are looked at in one turn.
+/// Uses more requests than the connection polls in one pass.
 #[tokio::test]
 async fn a_connection_of_http2_tells_of_all_its_requests() {
     let backend = Backend::sink().await;

@@ -68,7 +68,7 @@ async fn a_full_backend_refuses_or_lets_wait_as_configured() {
     second.read_u8().await.unwrap();
 }
 
-/// One connection at once to `backend`, and a line for the others.
+/// Allows one concurrent connection to `backend` and queues the others.
 fn one_at_once(backend: &Backend) -> RulePlan {
     let mut plan = plan(&[backend.address]);
     plan.pool.connection_limit = NonZeroU32::new(1);
@@ -85,8 +85,8 @@ pub(crate) fn reset(client: TcpStream) {
     SockRef::from(&client).set_linger(Some(Duration::ZERO)).unwrap();
 }
 
-/// Who is reset, ends without having asked for anything, or long after it asked, has gone. Who ends
-/// its half right behind its question waits for the answer, as `echo ping | nc -N` does.
+/// A client has left if it resets, closes without sending, or closes long after sending. A client
+/// that half-closes right after its request still wants the response, like `echo ping | nc -N`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_that_closes_in_the_queue_leaves_it_and_reaches_no_backend() {
     let backend = Backend::echo().await;
@@ -106,7 +106,7 @@ async fn a_client_that_closes_in_the_queue_leaves_it_and_reaches_no_backend() {
         leaves.write_all(sent).await.unwrap();
         queued(&proxy, 2).await;
         if !sent.is_empty() && !resets {
-            // It is the time itself that counts.
+            // A real delay is needed, because the proxy decides by elapsed time.
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
         if resets {
@@ -117,7 +117,7 @@ async fn a_client_that_closes_in_the_queue_leaves_it_and_reaches_no_backend() {
         proxy.has_ended("client_gone", gone).await;
         queued(&proxy, 1).await;
     }
-    // One that had ended its half when it is reset.
+    // A client that half-closes and then resets.
     let mut leaves = proxy.connect().await;
     leaves.write_all(b"GET /").await.unwrap();
     leaves.shutdown().await.unwrap();
@@ -148,7 +148,7 @@ async fn a_session_that_ends_here_is_left_as_a_plain_connection_is() {
     for (versions, gone) in [(TLS12, 1), (TLS13, 2)] {
         let mut leaves = connect(versions).await;
         queued(&proxy, 1).await;
-        // Its close_notify is all that it ever sends.
+        // This client sends nothing except close_notify.
         leaves.shutdown().await.unwrap();
         proxy.has_ended("client_gone", gone).await;
     }

@@ -29,7 +29,7 @@ impl Backend {
             let connections = Arc::clone(&connections);
             async move {
                 loop {
-                    // A test may take all descriptors away: a backend survives that as well.
+                    // Keep accepting if a test has exhausted the file descriptors.
                     let Ok((stream, _)) = listener.accept().await else {
                         tokio::time::sleep(Duration::from_millis(10)).await;
                         continue;
@@ -42,7 +42,7 @@ impl Backend {
         Backend { address, connections, task }
     }
 
-    /// Sends back what comes, until the end.
+    /// Echoes all data until EOF.
     pub(crate) async fn echo() -> Backend {
         Backend::start(|mut stream| async move {
             let (mut read, mut write) = stream.split();
@@ -52,7 +52,7 @@ impl Backend {
         .await
     }
 
-    /// Reads to the end, and then sends everything back.
+    /// Reads until EOF, and then sends everything back.
     pub(crate) async fn echo_at_end() -> Backend {
         Backend::start(|mut stream| async move {
             let mut received = Vec::new();
@@ -81,7 +81,7 @@ impl Backend {
         .await
     }
 
-    /// Connections that came so far.
+    /// Number of connections accepted so far.
     pub(crate) fn connections(&self) -> usize {
         self.connections.load(Relaxed)
     }

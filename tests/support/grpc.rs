@@ -1,4 +1,4 @@
-//! A client and a server of gRPC as others make them, by `tonic`. Messages are bytes.
+//! A gRPC client and server built on `tonic`. Messages are raw bytes.
 
 #![allow(dead_code, reason = "every test binary uses its own part")]
 
@@ -24,7 +24,7 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status};
 
-/// Leaves messages as they are.
+/// A codec that passes messages through unchanged.
 #[derive(Clone, Copy)]
 pub(crate) struct Raw;
 
@@ -65,9 +65,9 @@ impl Decoder for Raw {
 /// A server whose methods are named by what they do.
 pub(crate) struct Server {
     pub(crate) address: SocketAddr,
-    /// Calls that are under way.
+    /// Number of calls in flight.
     pub(crate) live: Arc<AtomicUsize>,
-    /// What it says when it is checked.
+    /// The status reported to health checks.
     pub(crate) serving: Arc<AtomicBool>,
 }
 
@@ -107,7 +107,7 @@ struct Method {
     healthy: bool,
 }
 
-/// Counted as long as it is there.
+/// Counts a call as in flight until dropped.
 struct Live(Arc<AtomicUsize>);
 
 impl Drop for Live {
@@ -184,8 +184,8 @@ async fn answer(
     Ok(answer)
 }
 
-/// With text that no header may hold, details larger than many proxies take, and names that would mean
-/// something in a head.
+/// An error with text that is invalid in a header, details larger than many proxies accept, and
+/// metadata names that have a meaning as HTTP headers.
 pub(crate) fn failure() -> Status {
     let mut metadata = MetadataMap::new();
     metadata.insert("retry-after", "7".parse().unwrap());
@@ -195,7 +195,7 @@ pub(crate) fn failure() -> Status {
     Status::with_details_and_metadata(Code::NotFound, "100 % ☃\n", details, metadata)
 }
 
-/// Messages as they are sent.
+/// A stream of outgoing messages.
 struct Messages(mpsc::UnboundedReceiver<Bytes>);
 
 impl Stream for Messages {
@@ -206,7 +206,6 @@ impl Stream for Messages {
     }
 }
 
-/// A client.
 #[derive(Clone)]
 pub(crate) struct GrpcClient(tonic::client::Grpc<Channel>);
 
@@ -237,14 +236,14 @@ impl GrpcClient {
         answer.map(Response::into_inner)
     }
 
-    /// What the server sends for one message.
+    /// Sends one message and returns all of the server's replies.
     pub(crate) async fn repeat(&mut self, message: Bytes) -> Result<Vec<Bytes>, Status> {
         self.0.ready().await.unwrap();
         let answer = self.0.server_streaming(Request::new(message), method("Repeat"), Raw).await?;
         answer.into_inner().collect().await
     }
 
-    /// Begins a call whose messages are sent one by one.
+    /// Starts a call whose messages are sent one at a time.
     pub(crate) async fn begin(
         &mut self,
         name: &str,

@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
-/// The longest wait for anything that should happen, on a machine that is busy with other things.
+/// Timeout for any expected event. It is generous to allow for a busy host.
 pub(crate) const SOON: Duration = Duration::from_secs(30);
 
-/// Waits until `reached` is true, and fails with `what` when it is not within [`SOON`].
+/// Waits until `reached` is true. Panics with `what` after [`SOON`].
 pub(crate) async fn until(what: &str, mut reached: impl FnMut() -> bool) {
     let deadline = Instant::now() + SOON;
     while !reached() {
@@ -36,7 +36,8 @@ pub(crate) async fn read_slowly(from: &mut (impl AsyncRead + Unpin), pause: Dura
     }
 }
 
-/// Sends `count` bytes while they come back from an echo, and ends; all must be as they were sent.
+/// Sends `count` bytes to an echo server while reading them back, closes, and asserts that they
+/// match.
 pub(crate) async fn round_trip(
     stream: impl AsyncRead + AsyncWrite + Send + 'static,
     count: usize,
@@ -57,7 +58,7 @@ pub(crate) async fn round_trip(
     assert!(got == sent, "{} bytes of {count} came back, or were changed", got.len());
 }
 
-/// Bytes that differ at every place, so that a lost, doubled or swapped piece shows.
+/// Pseudorandom bytes, so that lost, duplicated or reordered data is detected.
 pub(crate) fn bytes(n: usize, seed: u64) -> Vec<u8> {
     let mut x = seed | 1;
     let mut bytes = Vec::with_capacity(n + 8);

@@ -1,4 +1,4 @@
-//! OCSP responses, byte by byte, with no valid signature.
+//! Builds raw OCSP responses without a valid signature.
 
 /// The status of a certificate.
 pub(crate) const GOOD: &[u8] = &[0x80, 0];
@@ -7,7 +7,7 @@ pub(crate) const REVOKED: &[u8] = b"\xa1\x11\x18\x0f20240101000000Z";
 #[allow(dead_code, reason = "not every test asks for it")]
 pub(crate) const UNKNOWN: &[u8] = &[0x82, 0];
 
-/// A response about the certificate with this serial number, from the beginning of 2024 on.
+/// A response for the certificate with this serial number, valid from the start of 2024.
 pub(crate) fn response(serial: &[u8], status: &[u8], next_update: Option<&str>) -> Vec<u8> {
     let sha1 = [6, 5, 0x2b, 0x0e, 3, 2, 0x1a, 5, 0];
     let ecdsa = [6, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, 2];
@@ -24,7 +24,7 @@ pub(crate) fn response(serial: &[u8], status: &[u8], next_update: Option<&str>) 
     part(0x30, &[&[0x0a, 1, 0], &part(0xa0, &[&body])])
 }
 
-/// A value in DER.
+/// Encodes a DER value.
 fn part(tag: u8, content: &[&[u8]]) -> Vec<u8> {
     let content = content.concat();
     let length = content.len();

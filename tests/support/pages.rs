@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// What keys of a file, or of a rule, are shown for.
+/// The base rule that completes examples showing only top-level keys or rule keys.
 const RULE: &str =
     "rules:\n  - name: example\n    listen: \"0.0.0.0:8080\"\n    backends: [\"127.0.0.1:8081\"]\n";
 
@@ -39,14 +39,14 @@ pub(crate) fn example_with(markers: &[&str]) -> String {
     found.remove(0)
 }
 
-/// The configurations that a page shows: line, and the whole file.
+/// Returns the line number and complete configuration of each example on a page.
 pub(crate) fn examples(page: &Path) -> Vec<(usize, String)> {
     let of = |(line, kind, block): (usize, String, String)| Some((line, whole(&kind, &block)?));
     blocks(page, "yaml").into_iter().filter_map(of).collect()
 }
 
-/// The fenced blocks of a page in `language`: line, what stands behind that word, text.
-/// A block inside a list item is returned without its indentation.
+/// Returns the line number, the rest of the info string and the text of each fenced block in
+/// `language`. A block inside a list item is returned without its indentation.
 pub(crate) fn blocks(page: &Path, language: &str) -> Vec<(usize, String, String)> {
     let fence = format!("```{language}");
     let text = fs::read_to_string(page).unwrap_or_default();
@@ -71,8 +71,8 @@ pub(crate) fn blocks(page: &Path, language: &str) -> Vec<(usize, String, String)
     blocks
 }
 
-/// A whole file; `yaml top` shows keys of the file, `yaml rule` keys of a rule. `None`: it is other
-/// YAML, of a compose file say.
+/// Expands a block into a complete configuration. `yaml top` marks top-level keys and `yaml rule`
+/// marks rule keys. Returns `None` for other YAML, such as a Compose file.
 fn whole(kind: &str, block: &str) -> Option<String> {
     match kind {
         "" => block.lines().any(|line| line.starts_with("rules:")).then(|| block.to_owned()),

@@ -10,14 +10,14 @@ pub(crate) fn free_port(ip: IpAddr) -> u16 {
     free_port_at(&[ip])
 }
 
-/// A port that is free on all of `ips` for TCP and UDP, below the range the kernel gives to
-/// clients: one of those may be taken by any outgoing connection, and by what is left of it for a
-/// minute, before its owner binds it.
+/// A port that is free on all of `ips` for TCP and UDP, below the ephemeral range. Any outgoing
+/// connection could take an ephemeral port before the test binds it, and keep it in TIME_WAIT for a
+/// minute.
 pub(crate) fn free_port_at(ips: &[IpAddr]) -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     const FIRST: u16 = 12_000;
     const COUNT: u16 = 18_000;
-    // Where to begin differs between runs that overlap.
+    // Concurrent test runs start at different offsets.
     let offset = (std::process::id() % 180) as u16 * 100;
     let free = |address: SocketAddr| {
         TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok()

@@ -57,7 +57,7 @@ pub(crate) fn plan(backends: &[SocketAddr]) -> RulePlan {
     }
 }
 
-/// Secrets of session tickets as a node without a cluster has them.
+/// Session ticket keys, as on a standalone node.
 fn tickets() -> Arc<TicketKeys> {
     let secret = TicketSecret::new(0, [7; 32]);
     let keys = TicketKeys::new();
@@ -121,8 +121,8 @@ fn rule(plan: RulePlan, stats: Arc<RuleStats>, tickets: &Arc<TicketKeys>) -> Arc
         limiter: plan.rate_limit.clone().map(|plan| Arc::new(Limiter::new(plan, 1, 2, now))),
         client_pacers: client_pacers(plan.bandwidth.client),
         tls: plan.tls.as_ref().map(|tls| {
-            // All rules of a test share one context: what a session may not do here, it is not kept
-            // from by its ticket.
+            // All rules in a test share one ticket context, so that a ticket mismatch cannot mask a
+            // missing check on resumed sessions.
             Arc::new(RuleTls::new(tls, tickets.ticketer(b"web")).unwrap())
         }),
         authorization: plan.authorization.as_ref().map(|plan| Arc::new(Authorization::new(plan))),
@@ -132,7 +132,7 @@ fn rule(plan: RulePlan, stats: Arc<RuleStats>, tickets: &Arc<TicketKeys>) -> Arc
 }
 
 impl Proxy {
-    /// Before `backends`, otherwise plain.
+    /// Starts a proxy for `backends` with the default rule.
     pub(crate) async fn before(backends: &[SocketAddr]) -> Proxy {
         Proxy::of(plan(backends)).await
     }
@@ -185,17 +185,17 @@ impl Proxy {
         assert!(reached.await.is_ok(), "waited for {count} × {reason}: {:?}", outcomes());
     }
 
-    /// Ends the time of live connections.
+    /// Ends the drain period for live connections.
     pub(crate) fn over(&self) {
         self.drain.advance(Draining::Over);
     }
 
-    /// Puts a rule with `plan` in the place of the one that runs, at the same address.
+    /// Replaces the running rule with `plan`, at the same address.
     pub(crate) async fn reload(&self, plan: RulePlan) {
         self.publish(plan, Arc::clone(&self.stats)).await;
     }
 
-    /// As [`Proxy::reload`], and it is another rule.
+    /// Like [`Proxy::reload`], but the result is a different rule with new statistics.
     pub(crate) async fn replace(&self, plan: RulePlan) {
         let before = self.snapshot.current();
         self.publish(plan, Arc::default()).await;

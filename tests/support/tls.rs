@@ -1,4 +1,4 @@
-//! Certificates made for a test, and clients and backends that speak TLS by another hand than ours.
+//! Test certificates, and TLS clients and backends that do not use tidegate's TLS code.
 
 use std::io;
 use std::net::SocketAddr;
@@ -30,17 +30,17 @@ pub(crate) static TLS13: &[&SupportedProtocolVersion] = &[&rustls::version::TLS1
 
 static AUTHORITIES: AtomicU8 = AtomicU8::new(1);
 
-/// An authority, and the directory that its files lie in.
+/// A CA and the directory that contains its files.
 pub(crate) struct Authority {
     dir: TempDir,
     issuer: Issuer<'static, KeyPair>,
     root: CertificateDer<'static>,
-    /// What links it to the root, where it is none itself.
+    /// The chain to the root, if this is an intermediate CA.
     links: Vec<CertificateDer<'static>>,
     serial: AtomicU8,
 }
 
-/// A certificate with its key, and where both lie.
+/// A certificate, its key and their file paths.
 pub(crate) struct Pair {
     pub(crate) chain: Vec<CertificateDer<'static>>,
     pub(crate) key: PrivateKeyDer<'static>,
@@ -50,11 +50,11 @@ pub(crate) struct Pair {
 
 impl Authority {
     pub(crate) fn new() -> Authority {
-        // Each has a name of its own, or one would be taken for another with a bad signature.
+        // Names must be unique, or one CA would be mistaken for another with a bad signature.
         Authority::named(&format!("authority {}", AUTHORITIES.fetch_add(1, Relaxed)))
     }
 
-    /// One with this name: with that of another it is the other with a new key.
+    /// Creates a CA with this name. Reusing a name simulates a CA that has renewed its key.
     pub(crate) fn named(name: &str) -> Authority {
         let dir = tempfile::tempdir().unwrap();
         let key = KeyPair::generate().unwrap();
@@ -68,8 +68,8 @@ impl Authority {
         Authority { dir, issuer: Issuer::new(params, key), root, links, serial: AtomicU8::new(1) }
     }
 
-    /// An intermediate authority that this one signs, and its certificate, which is part of every
-    /// chain from it.
+    /// Creates an intermediate CA signed by this one. Also returns its certificate, which is part
+    /// of every chain that it issues.
     pub(crate) fn under(&self) -> (Authority, Pair) {
         self.under_named(&format!("intermediate {}", AUTHORITIES.fetch_add(1, Relaxed)))
     }
@@ -105,7 +105,7 @@ impl Authority {
         self.pair_with(&rcgen::PKCS_ECDSA_P256_SHA256, names, change)
     }
 
-    /// As [`Authority::pair_of`], with a key of a kind.
+    /// Like [`Authority::pair_of`], with the given key type.
     pub(crate) fn pair_with(
         &self,
         kind: &'static SignatureAlgorithm,
@@ -142,7 +142,7 @@ impl Authority {
         Arc::new(Roots::read(self.file()).unwrap())
     }
 
-    /// This authority and another, in one file.
+    /// This CA and another in one file.
     pub(crate) fn roots_with(&self, other: &Authority) -> Arc<Roots> {
         let both = [self, other].map(|one| std::fs::read_to_string(one.file()).unwrap());
         let file = self.dir.path().join("both.crt");
@@ -156,12 +156,12 @@ impl Authority {
         Arc::new(store)
     }
 
-    /// A revocation list with these on it.
+    /// A CRL that revokes `pairs`.
     pub(crate) fn revoking(&self, pairs: &[&Pair]) -> Arc<RevocationLists> {
         self.revoked_in(2024, pairs)
     }
 
-    /// A revocation list that was issued in `year`, with these on it.
+    /// A CRL issued in `year` that revokes `pairs`.
     pub(crate) fn revoked_in(&self, year: i32, pairs: &[&Pair]) -> Arc<RevocationLists> {
         let revoked = |pair: &&Pair| RevokedCertParams {
             serial_number: pair.serial.clone(),
@@ -182,7 +182,7 @@ impl Authority {
         Arc::new(RevocationLists::read(file).unwrap())
     }
 
-    /// The same revocation list of this authority without the identifier of its key.
+    /// A copy of this CA's CRL without the authority key identifier.
     pub(crate) fn without_key_id(&self, list: &RevocationLists) -> Arc<RevocationLists> {
         let list = list.der().next().unwrap();
         let whole = parts(der(list).1);
@@ -210,12 +210,12 @@ impl Authority {
         Arc::new(RevocationLists::read(file).unwrap())
     }
 
-    /// Clients whose certificates come from here.
+    /// Client authentication that trusts this CA.
     pub(crate) fn clients(&self, required: bool) -> ClientsPlan {
         ClientsPlan { ca: self.roots(), required, crl: None }
     }
 
-    /// Trusts this authority, and shows `pair`.
+    /// A client that trusts this CA and presents `pair`.
     pub(crate) fn client(
         &self,
         versions: &[&'static SupportedProtocolVersion],
@@ -231,7 +231,7 @@ impl Authority {
         }
     }
 
-    /// A server that shows `pair` and requests no certificate.
+    /// A server that presents `pair` and requests no client certificate.
     pub(crate) fn server(
         &self,
         versions: &[&'static SupportedProtocolVersion],
@@ -243,7 +243,7 @@ impl Authority {
             .unwrap()
     }
 
-    /// A server that shows `pair` and demands a certificate from here.
+    /// A server that presents `pair` and requires a client certificate from this CA.
     pub(crate) fn strict_server(&self, pair: &Pair) -> ServerConfig {
         let verifier = WebPkiClientVerifier::builder(self.store()).build().unwrap();
         ServerConfig::builder()
@@ -254,12 +254,12 @@ impl Authority {
 }
 
 impl Pair {
-    /// The same certificate in version 1 of X.509, which knows no extensions. It signs itself.
+    /// A self-signed copy of this certificate in X.509 v1, which has no extensions.
     pub(crate) fn in_version_1(&self) -> Pair {
         let key = KeyPair::try_from(&self.key).unwrap();
         let whole = der(&self.chain[0]).1;
         let (fields, algorithm) = (parts(der(whole).1), parts(whole)[1]);
-        // The version stands first, the extensions last.
+        // Drop the version (the first field) and the extensions (the last).
         let chain = vec![CertificateDer::from(signed(&fields[1..7], algorithm, &key))];
         let cert = self.files.cert.with_extension("v1.crt");
         std::fs::write(&cert, &chain[0]).unwrap();
@@ -283,13 +283,13 @@ impl Pair {
         &self.files.key
     }
 
-    /// Where the certificate alone lies.
+    /// A trust store that contains only this certificate.
     pub(crate) fn roots(&self) -> Arc<Roots> {
         Arc::new(Roots::read(self.files.cert.clone()).unwrap())
     }
 }
 
-/// The first value of `bytes` in DER: with its tag and length, what it encloses, and what follows.
+/// Splits off the first DER value. Returns its full encoding, its content and the remaining bytes.
 fn der(bytes: &[u8]) -> (&[u8], &[u8], &[u8]) {
     let (head, length) = match bytes[1] {
         short @ ..0x80 => (2, usize::from(short)),
@@ -301,7 +301,7 @@ fn der(bytes: &[u8]) -> (&[u8], &[u8], &[u8]) {
     (&bytes[..head + length], &bytes[head..head + length], &bytes[head + length..])
 }
 
-/// The values that stand one after the other in `bytes`.
+/// Splits `bytes` into consecutive DER values.
 fn parts(mut bytes: &[u8]) -> Vec<&[u8]> {
     let mut all = Vec::new();
     while !bytes.is_empty() {
@@ -342,7 +342,7 @@ fn enclosed(tag: u8, content: &[u8]) -> Vec<u8> {
     [&head, content].concat()
 }
 
-/// Termination of TLS with these certificates, and defaults otherwise.
+/// TLS termination with these certificates and default settings.
 pub(crate) fn terminate(pairs: &[&Pair]) -> TerminatePlan {
     TerminatePlan {
         certificates: pairs.iter().map(|pair| pair.served()).collect(),
@@ -360,12 +360,12 @@ pub(crate) fn tls(mode: TlsMode) -> TlsPlan {
     TlsPlan { mode, handshake_timeout: Duration::from_secs(10), routes: Vec::new() }
 }
 
-/// TLS towards backends that `trust` believes to be `name`.
+/// TLS to backends, verified as `name` according to `trust`.
 pub(crate) fn originate(trust: Trust, name: &str) -> OriginatePlan {
     OriginatePlan { trust, server_name: Some(name.to_owned()), certificate: None }
 }
 
-/// A client through its handshake with `address`, which it calls `name`.
+/// Connects to `address` with the server name `name` and completes the handshake.
 pub(crate) async fn connect(
     config: &Arc<ClientConfig>,
     address: SocketAddr,
@@ -374,7 +374,7 @@ pub(crate) async fn connect(
     over(config, TcpStream::connect(address).await?, name).await
 }
 
-/// As [`connect`], over a connection that is there already.
+/// Like [`connect`], over an existing connection.
 pub(crate) async fn over(
     config: &Arc<ClientConfig>,
     stream: TcpStream,
@@ -384,7 +384,7 @@ pub(crate) async fn over(
     TlsConnector::from(Arc::clone(config)).connect(name, stream).await
 }
 
-/// A backend that speaks TLS: each connection whose handshake succeeds meets `script`.
+/// A TLS backend that runs `script` on each connection after a successful handshake.
 pub(crate) async fn backend<F>(
     config: ServerConfig,
     script: impl Fn(server::TlsStream<TcpStream>) -> F + Clone + Send + Sync + 'static,
@@ -404,7 +404,7 @@ where
     .await
 }
 
-/// Sends back what comes, until the end, and then ends as TLS demands it.
+/// Echoes all data until EOF, then sends close_notify.
 pub(crate) async fn echo<S>(stream: S)
 where
     S: tokio::io::AsyncRead + tokio::io::AsyncWrite,
@@ -415,7 +415,7 @@ where
     }
 }
 
-/// The alert within an error of rustls.
+/// Extracts the TLS alert from a rustls error.
 pub(crate) fn alert(error: &io::Error) -> Option<rustls::AlertDescription> {
     match error.get_ref()?.downcast_ref()? {
         rustls::Error::AlertReceived(alert) => Some(*alert),

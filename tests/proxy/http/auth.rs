@@ -1,4 +1,4 @@
-//! Requests that somebody judges before they go on: a file of users, or another server.
+//! Request authentication with an htpasswd file or an auth service.
 
 use std::time::Duration;
 
@@ -17,9 +17,9 @@ use super::limits::fixed;
 use super::*;
 use crate::support::tls::{Authority, TLS13, originate};
 
-/// `alice:secret`, by `htpasswd -nbB`.
+/// `alice:secret`, hashed with `htpasswd -nbB`.
 const ALICE: &str = "alice:$2y$05$ZFIUaeNmdKoVqKJ8OAckKOf78W0m47df7TmhCG.UyH5.h2SmNSiZq";
-/// As clients send it, and with a wrong password.
+/// `Authorization` headers with the correct password and with a wrong one.
 pub(super) const RIGHT: &str = "Authorization: Basic YWxpY2U6c2VjcmV0\r\n";
 const WRONG: &str = "Authorization: Basic YWxpY2U6c2VjcmV0cw==\r\n";
 
@@ -29,7 +29,7 @@ pub(super) fn basic() -> AuthPlan {
     AuthPlan { by, allow_preflight: false, hide_credentials: false }
 }
 
-/// Asks the server at `address`.
+/// Forward auth to the service at `address`.
 pub(super) fn forward(address: SocketAddr) -> ForwardPlan {
     let check = plan(&[]).pool.check;
     let backends = vec![BackendPlan::new(address)];
@@ -72,7 +72,7 @@ async fn only_who_knows_the_password_reaches_a_backend() {
         assert!(answer.contains(asked), "{answer}");
     }
     assert_eq!(backend.connections(), 0);
-    // On the same connection, and again without a check.
+    // Repeated requests on the same connection skip the password check.
     for _ in 0..2 {
         let answer = client.ask(&get("/", RIGHT)).await;
         assert!(answer.contains(RIGHT), "the backend may want it as well: {answer}");
@@ -220,7 +220,7 @@ async fn an_authority_that_has_closed_its_connection_is_asked_by_another() {
         assert!(asked.head().await.starts_with("GET /verify"));
         asked.send("HTTP/1.1 200 OK\r\nX: a\r\n b\r\nContent-Length: 2\r\n\r\nok").await;
         assert!(client.answer().await.starts_with("HTTP/1.1 200 "));
-        // And it is gone.
+        // The auth service's connection closes here.
     }
 }
 
@@ -274,7 +274,7 @@ async fn uploads_and_upgrades_go_on_once_they_were_judged() {
         let misled = ["Upgrade", "Content-Length", "Expect", "x".repeat(99).as_str()]
             .iter()
             .any(|part| request.contains(part));
-        // As large as a session may get.
+        // The size of a large session cookie.
         let cookie = "c".repeat(20_000);
         format!(
             "HTTP/1.1 {} x\r\nSet-Cookie: {cookie}\r\nContent-Length: 0\r\n\r\n",
@@ -324,7 +324,7 @@ async fn a_route_whose_judge_is_missing_is_closed() {
     assert!(answer.starts_with("HTTP/1.1 503 "), "{answer}");
 }
 
-/// What a route changes in the answers of its backends is no reason for a browser to ask for no password.
+/// A route's edits to backend response headers must not stop a browser from prompting for a login.
 #[tokio::test]
 async fn who_is_to_log_in_learns_how_whatever_the_route_changes_in_answers() {
     let authority = Backend::answering(|_| {
@@ -354,7 +354,7 @@ async fn who_is_to_log_in_learns_how_whatever_the_route_changes_in_answers() {
     }
 }
 
-/// The cookie of a client that keeps its backend is between the two of us.
+/// The sticky session cookie is private to the client and the proxy.
 #[tokio::test]
 async fn an_authority_is_shown_no_cookie_of_ours() {
     let backend = Backend::echo().await;

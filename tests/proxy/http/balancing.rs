@@ -1,5 +1,4 @@
-//! Requests go where they are answered soon: neither to a backend that fails fast, nor to one that has
-//! too much to do.
+//! Load balancing avoids backends that fail fast and backends that are overloaded.
 
 use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
@@ -15,17 +14,17 @@ use crate::support::until;
 const GET: &str = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
 const MS: Duration = Duration::from_millis(1);
 
-/// A backend that works at some requests at once and lets others wait for it.
+/// A backend that handles a limited number of concurrent requests and queues the rest.
 struct Busy {
     address: SocketAddr,
     served: Arc<AtomicUsize>,
-    /// Requests that are there, of those that are to be answered at once.
+    /// Requests in flight, excluding long polls and streams.
     there: Arc<AtomicUsize>,
 }
 
 impl Busy {
-    /// Answers with `status` after it has worked for `takes`. A long poll (`/poll`) is never answered,
-    /// a stream (`/stream`) never ends.
+    /// Responds with `status` after working for `takes`. A long poll (`/poll`) never gets a
+    /// response, and a stream (`/stream`) never ends.
     async fn start(status: u16, takes: Duration, at_once: usize) -> Busy {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -68,7 +67,8 @@ impl Busy {
     }
 }
 
-/// So many clients ask without a pause for `time`; how many answers were not 200.
+/// Runs `clients` clients that send requests continuously for `time`. Returns the number of non-200
+/// responses.
 async fn load(proxy: &Proxy, clients: usize, time: Duration) -> usize {
     let until = Instant::now() + time;
     let address = proxy.address;
@@ -115,9 +115,9 @@ async fn peak_ewma_prefers_the_quicker_and_uses_the_others_when_that_is_busy() {
     let proxy = before(&[&quick, &slow], Policy::PeakEwma).await;
     load(&proxy, 2, 1000 * MS).await;
     let alone = (quick.served(), slow.served());
-    // By requests alone each would get half of them; on a busy machine the quick one is not that quick.
+    // Balancing by request count would split evenly. The margin allows for a busy host.
     assert!(alone.1 * 3 < alone.0, "{alone:?}");
-    // Four at once are all that the quick one does.
+    // The fast backend handles only four concurrent requests.
     load(&proxy, 100, 1000 * MS).await;
     let (quick, slow) = (quick.served() - alone.0, slow.served() - alone.1);
     assert!(slow * 3 > quick, "{quick} and {slow}: the slow one could have helped");
@@ -132,7 +132,7 @@ async fn long_polls_alone_do_not_keep_others_waiting_for_an_adaptive_limit() {
     plan.pool.queue = QueuePlan { size: 200, timeout: 60_000 * MS };
     let proxy = Proxy::of(plan).await;
     let mut held = Vec::new();
-    // More than the limit begins with.
+    // More requests than the initial limit.
     for _ in 0..24 {
         let mut client = Client::of(&proxy).await;
         client.send("GET /poll HTTP/1.1\r\nHost: a\r\n\r\n").await;
@@ -145,7 +145,7 @@ async fn long_polls_alone_do_not_keep_others_waiting_for_an_adaptive_limit() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "goes by real time: run it by name on a quiet machine"]
 async fn an_adaptive_limit_lets_in_what_the_backend_can_do_beside_polls_and_streams() {
-    // At 10 ms each, four at once.
+    // 10 ms per request, four requests concurrently.
     let backend = Busy::start(200, 10 * MS, 4).await;
     let mut plan = http_plan(&[backend.address]);
     plan.pool.adaptive = true;

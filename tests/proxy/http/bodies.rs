@@ -1,4 +1,4 @@
-//! Bodies, whatever tells their end, both ways at once.
+//! Request and response bodies with every kind of framing, including full duplex.
 
 use std::num::NonZeroU64;
 use std::time::{Duration, Instant};
@@ -59,7 +59,7 @@ async fn an_answer_that_was_cut_short_comes_as_far_as_it_went_and_does_not_look_
         ("Content-Length: 9000000\r\n\r\n", "1.1", true),
         ("Content-Length: 9000000\r\n\r\n", "1.0", true),
         ("Transfer-Encoding: chunked\r\n\r\n900000\r\n", "1.1", true),
-        // Here only a reset can tell.
+        // Only a reset can signal truncation here.
         ("Transfer-Encoding: chunked\r\n\r\n900000\r\n", "1.0", false),
     ] {
         let backend = Backend::answering(move |_| {
@@ -93,7 +93,7 @@ async fn protocols_that_follow_an_upgrade_pass_both_ways() {
     let mut hello = [0; 5];
     timeout(SOON, client.0.read_exact(&mut hello)).await.unwrap().unwrap();
     assert_eq!(&hello, b"hello");
-    // The backend takes what follows for another request, which shows that it came through.
+    // The backend parses the tunneled bytes as another request, which proves that they arrived.
     client.send("PING / HTTP/1.1\r\nHost: b\r\n\r\n").await;
     assert!(client.answer().await.contains("PING / HTTP/1.1\r\nHost: b\r\n\r\n"));
 }
@@ -126,7 +126,7 @@ async fn a_backend_may_go_over_to_nothing_but_what_its_client_has_offered() {
     }
 }
 
-/// Answers each request at once, with the body that has still to come, piece by piece.
+/// Responds to each request immediately and echoes its body as it arrives.
 pub(super) async fn answer_by_echo(stream: impl AsyncRead + AsyncWrite) {
     let (read, mut write) = split(stream);
     let mut read = BufReader::new(read);
@@ -179,7 +179,7 @@ pub(super) async fn echoed(stream: impl AsyncRead + AsyncWrite, framing: &str, b
     assert!(got == body, "{framing}: what came back was changed");
 }
 
-/// More than the sockets between them hold.
+/// The body is larger than the socket buffers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_echo_passes_while_it_is_sent_to_a_client_that_reads_meanwhile() {
     let content = bytes(64 * MIB, 1);
@@ -214,12 +214,12 @@ async fn an_echo_passes_while_it_is_sent_to_a_client_that_reads_meanwhile() {
     }
 }
 
-/// Bodies of this length, so many over one connection, take a second at [`RATE`].
+/// `COUNT` bodies of this length on one connection take one second at [`RATE`].
 const SMALL: usize = 1000;
 const COUNT: usize = 50;
 const RATE: u64 = (SMALL * COUNT) as u64;
 
-/// How long [`COUNT`] small bodies take, each asked for when the one before has come.
+/// Measures how long [`COUNT`] sequential small bodies take.
 async fn small_bodies(plan: RulePlan, upload: bool, reconnect: bool) -> Duration {
     let proxy = Proxy::of(plan).await;
     let mut client = Client::of(&proxy).await;
@@ -274,7 +274,7 @@ async fn many_small_bodies_are_held_to_the_bandwidth_as_a_long_one_is() {
     for (place, upload, run) in runs {
         let took = run.await.unwrap();
         println!("{place}, upload {upload}: {took:?}");
-        // 50 ms may be made up for, and the last body is not waited for.
+        // The pacer may catch up by 50 ms, and does not wait after the last body.
         if took < Duration::from_millis(900) {
             quick.push((place, upload, took));
         }

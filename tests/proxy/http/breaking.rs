@@ -9,7 +9,7 @@ use super::*;
 const GET: &str = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
 const LONG: Duration = Duration::from_secs(3600);
 
-/// One backend that answers as asked by the path, and one that always answers well.
+/// Starts a backend whose response depends on the path, and a backend that always succeeds.
 async fn pair(breaker: BreakerPlan) -> (Proxy, Backend, Arc<AtomicUsize>) {
     let asked = Arc::new(AtomicUsize::new(0));
     let count = Arc::clone(&asked);
@@ -85,7 +85,7 @@ async fn a_backend_is_probed_although_connections_to_another_are_at_hand() {
     assert!(probed.await.is_ok(), "no request is the probe");
 }
 
-/// The client resets its connection, and the one to the backend ends.
+/// Resets the client connection and waits for the backend connection to close.
 async fn leave(client: Client, upstream: &mut Client) {
     socket2::SockRef::from(&client.0).set_linger(Some(Duration::ZERO)).unwrap();
     drop(client);
@@ -107,7 +107,7 @@ async fn clients_that_go_away_say_nothing_about_a_backend() {
         upstream.head().await;
         leave(client, &mut upstream).await;
     }
-    // Nor does an answer that rests.
+    // A stalled response does not count as a failure either.
     let mut client = Client::of(&proxy).await;
     client.send(GET).await;
     let mut upstream = backend.accept().await;
@@ -121,7 +121,7 @@ async fn clients_that_go_away_say_nothing_about_a_backend() {
     upstream.head().await;
     upstream.send(&ok("well")).await;
     assert!(client.answer().await.ends_with("well"));
-    // And an error does.
+    // An error response does count.
     client.send(GET).await;
     upstream.head().await;
     upstream.send("HTTP/1.1 500 No\r\nContent-Length: 0\r\n\r\n").await;
@@ -148,7 +148,7 @@ async fn requests_beyond_the_limit_are_refused_at_once_and_blame_no_backend() {
     }
     upstream.send("HTTP/1.1 200 OK\r\nContent-Length: 5\r\nConnection: close\r\n\r\nfirst").await;
     assert!(first.answer().await.ends_with("first"));
-    // The first client has its answer a moment before its place is free.
+    // The first client receives its response shortly before its slot is released.
     let mut upstream = loop {
         second.send(GET).await;
         tokio::select! {

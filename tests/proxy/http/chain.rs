@@ -1,8 +1,8 @@
-//! Two proxies in a row: what the first lets pass, the second takes.
+//! Two chained proxies: the second accepts every request that the first forwards.
 
 use super::*;
 
-/// The front one, and the one behind it, before a backend that answers with what it got.
+/// Starts the front proxy and the inner proxy, in front of an echo backend.
 async fn chain() -> (Proxy, Proxy) {
     let backend = Backend::echo().await;
     let behind = Proxy::of(http_plan(&[backend.address])).await;
@@ -27,7 +27,7 @@ async fn a_request_that_names_no_host_goes_on_with_the_address_that_it_came_to()
 #[tokio::test]
 async fn as_many_fields_and_bytes_as_may_be_pass_both() {
     let (front, _behind) = chain().await;
-    // The length of a missing body comes on top, too.
+    // The `Content-Length` added for a missing body also enlarges the headers.
     let head = "POST / HTTP/1.1\r\nHost: a\r\n";
     let fields = "X:a\r\n".repeat(99);
     let long = format!("X:{}\r\n", "x".repeat(32 * 1024 - head.len() - 6));

@@ -1,4 +1,4 @@
-//! A reload, and the end of a node, as the clients of the moment see them.
+//! Reloads and shutdown, as seen by connected clients.
 
 use super::*;
 use crate::support::until;
@@ -77,7 +77,7 @@ async fn a_drain_ends_idle_connections_and_finishes_what_is_under_way() {
     timeout(SOON, proxy.workers.idle()).await.expect("no connection is left");
 }
 
-/// Its request may be on the way, or in the socket already and not seen yet.
+/// The client's request may be in transit, or still unread in the socket.
 #[tokio::test]
 async fn a_connection_without_a_request_may_still_ask_once_while_the_node_drains() {
     let backend = Backend::echo().await;

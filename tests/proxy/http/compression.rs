@@ -1,4 +1,4 @@
-//! Answers that are compressed on their way, read by the codings' own libraries.
+//! Response compression, verified with each content encoding's own library.
 
 use std::io::Read;
 use std::num::NonZeroU64;
@@ -34,10 +34,10 @@ fn text(length: usize) -> String {
     text
 }
 
-/// What `coded` holds, as far as it has come.
+/// Decodes as much of `coded` as has arrived.
 fn decoded(coding: &str, coded: &[u8]) -> String {
     let mut content = Vec::new();
-    // A part ends with an error, behind all that can be read.
+    // Truncated input yields an error after all decodable bytes.
     let _ = match coding {
         "gzip" => flate2::read::GzDecoder::new(coded).read_to_end(&mut content),
         "br" => brotli::Decompressor::new(coded, 4096).read_to_end(&mut content),
@@ -47,10 +47,10 @@ fn decoded(coding: &str, coded: &[u8]) -> String {
     String::from_utf8(content).unwrap()
 }
 
-/// An answer that is being read.
+/// A partially read response.
 struct Answer {
     head: String,
-    /// `None`: it ends with its connection, or after its length.
+    /// `None` if the body is delimited by connection close or by `Content-Length`.
     chunks: Option<ChunkedBody>,
     coded: Vec<u8>,
     ended: bool,
@@ -73,7 +73,7 @@ impl Answer {
         decoded(self.field("content-encoding"), &self.coded)
     }
 
-    /// Reads on until `is_enough`, or to the end.
+    /// Reads until `is_enough` returns true or the body ends.
     async fn read<S: AsyncRead + AsyncWrite + Unpin>(
         &mut self,
         client: &mut Client<S>,
@@ -129,7 +129,7 @@ async fn every_client_reads_the_same_content_however_the_backend_frames_it() {
             let proxy = Proxy::of(compressing(&[backend.address])).await;
             let mut client = Client::of(&proxy).await;
             for coding in CODINGS {
-                // Each on the same connection: one ends where the next begins.
+                // Reuse the connection to verify that each response is framed correctly.
                 client.send(&get(coding)).await;
                 let answer = Answer::whole(&mut client).await;
                 assert_eq!(answer.field("content-encoding"), coding, "{}", answer.head);
@@ -146,7 +146,7 @@ async fn every_client_reads_the_same_content_however_the_backend_frames_it() {
     }
 }
 
-/// Server-sent events, progress, long lists that are still being made.
+/// Needed for server-sent events, progress reports and long generated lists.
 #[tokio::test]
 async fn what_a_backend_has_sent_reaches_the_client_when_the_backend_pauses() {
     for coding in CODINGS {
@@ -243,7 +243,7 @@ async fn a_client_of_http_1_0_reads_until_the_end_of_the_connection() {
     assert!(answer.content() == body);
 }
 
-/// Heads alone, and one before the answer.
+/// Responses without a body, and an interim response.
 #[tokio::test]
 async fn answers_without_a_body_are_told_right_and_the_next_one_follows() {
     let body = text(3000);
@@ -282,7 +282,7 @@ async fn answers_without_a_body_are_told_right_and_the_next_one_follows() {
     assert_eq!(backend.connections(), 1);
 }
 
-/// Backends are often kept from compressing by taking the field from their requests.
+/// Operators often remove `Accept-Encoding` from requests to stop backends from compressing.
 #[tokio::test]
 async fn what_the_client_takes_counts_and_not_what_its_backend_is_told() {
     let body = text(3000);
@@ -340,8 +340,8 @@ async fn a_paced_answer_is_coded_as_well_and_comes_whole_by_tls() {
     }
 }
 
-/// The route speaks of what its backends say. The fault was: what we had coded went out without its
-/// coding, and no client could read it.
+/// A route's header edits apply to the backend's response. They must not remove the
+/// `Content-Encoding` that the proxy adds, or clients cannot decode the body.
 #[tokio::test]
 async fn a_route_that_edits_the_coding_of_its_backends_leaves_ours_alone() {
     let body = text(3000);
@@ -350,7 +350,7 @@ async fn a_route_that_edits_the_coding_of_its_backends_leaves_ours_alone() {
     let name = "Content-Encoding".to_owned();
     for (edits, coded) in [
         (HeaderEdits { remove: vec![name.clone()], ..Default::default() }, true),
-        // The backend does not say what it has done itself.
+        // The edit hides the backend's own content encoding.
         (HeaderEdits { set: vec![(name, "identity".to_owned())], ..Default::default() }, false),
     ] {
         let mut plan = compressing(&[backend.address]);

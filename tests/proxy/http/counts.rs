@@ -1,4 +1,4 @@
-//! What is counted and logged of requests.
+//! Request metrics and access logging.
 
 use std::path::Path;
 
@@ -234,7 +234,7 @@ async fn what_each_backend_made_of_its_requests_is_counted_apart() {
     .await;
 }
 
-/// Whoever finds a reason in the metrics looks for it in the log.
+/// Operators search the log for the reasons that they see in the metrics.
 #[tokio::test]
 async fn an_answer_that_breaks_off_has_one_reason_in_log_and_metrics() {
     let dir = tempfile::tempdir().unwrap();
@@ -253,8 +253,7 @@ async fn an_answer_that_breaks_off_has_one_reason_in_log_and_metrics() {
     assert!(text.contains(r#""reason":"answer_truncated","side":"upstream""#), "{text}");
 }
 
-/// The fault was: the sizes and ends of chunks were counted with what was in them, also for clients
-/// that never got any.
+/// Byte counts must exclude chunk framing, which some clients never receive.
 #[tokio::test]
 async fn what_is_counted_of_a_body_does_not_depend_on_how_it_is_framed() {
     let chunked =

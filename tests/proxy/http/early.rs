@@ -1,4 +1,4 @@
-//! Answers before the request has ended, and what comes before an answer.
+//! Responses sent before the request is complete, and data that precedes a response.
 
 use std::io::Write as _;
 use std::sync::atomic::AtomicBool;
@@ -32,7 +32,7 @@ async fn a_client_that_expects_100_gets_the_one_of_the_backend() {
     upstream.until("hello").await;
     upstream.send(&ok("done")).await;
     assert!(client.answer().await.ends_with("done"));
-    // Both connections go on.
+    // Both connections stay usable.
     client.send("GET /next HTTP/1.1\r\nHost: a\r\n\r\n").await;
     assert!(upstream.head().await.starts_with("GET /next "));
     upstream.send(&ok("next")).await;
@@ -50,7 +50,7 @@ async fn a_backend_may_answer_at_once_instead_of_100() {
     upstream.send("HTTP/1.1 417 Expectation Failed\r\nContent-Length: 0\r\n\r\n").await;
     let answer = client.answer().await;
     assert!(answer.starts_with("HTTP/1.1 417 "), "{answer}");
-    // Nobody knows whether the client will send the body now.
+    // The proxy cannot know whether the client will still send the body.
     assert!(answer.contains("Connection: close\r\n"), "{answer}");
     assert!(client.ends().await);
     assert_eq!(upstream.rest().await, "");
@@ -157,7 +157,7 @@ async fn a_refused_request_whose_body_has_come_leaves_the_connection_open() {
     }
 }
 
-/// The rest of a body must never be read as a request, whoever has failed meanwhile.
+/// The rest of a body must never be parsed as a request, whichever side fails.
 #[tokio::test]
 async fn the_rest_of_a_body_is_no_request_when_the_backend_fails() {
     let backend = Played::new().await;
@@ -256,7 +256,7 @@ async fn trailers_pass_both_ways_unless_they_frame_or_route() {
     upstream.send(&format!("HTTP/1.1 200 OK\r\n{message}")).await;
     assert!(client.head().await.contains("Trailer: Digest\r\n"));
     assert_eq!(client.until("x\r\n\r\n").await, passed);
-    // In pieces, so that each byte begins a read of its own.
+    // Send in pieces, so that each byte starts a separate read.
     client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
     upstream.head().await;
     upstream.0.set_nodelay(true).unwrap();
@@ -282,7 +282,7 @@ async fn a_refused_request_whose_small_body_comes_later_leaves_the_connection_op
         assert_eq!(answer.ends_with("fixed"), path == "/fixed", "{answer}");
         client.send(smuggled).await;
     }
-    // Whoever waits for leave to send a body may not send it now.
+    // A client that is waiting for `100 Continue` must not send its body now.
     let expecting = upload(5).replace("\r\n\r\n", "\r\nExpect: 100-continue\r\n\r\n");
     client.send(&expecting).await;
     let answer = client.rest().await;
@@ -290,7 +290,7 @@ async fn a_refused_request_whose_small_body_comes_later_leaves_the_connection_op
     assert!(answer.contains("Connection: close\r\n"), "{answer}");
 }
 
-/// A proxy before a backend with TLS, whose certificate `authority` issued for `a`.
+/// Starts a proxy in front of a TLS backend whose certificate `authority` issued for `a`.
 async fn before_tls(backend: SocketAddr, authority: &Authority) -> Proxy {
     let mut plan = http_plan(&[backend]);
     let originate = tls::originate(Trust::Roots(authority.roots()), "a");
@@ -298,8 +298,8 @@ async fn before_tls(backend: SocketAddr, authority: &Authority) -> Proxy {
     Proxy::of(plan).await
 }
 
-/// It cannot be told from an early answer once the request is on its way, so only what has come
-/// before that is refused.
+/// Once the request is sent, unsolicited data looks like an early response. The proxy therefore
+/// rejects only data that arrived before the request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_a_backend_says_before_it_is_asked_is_no_answer() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -329,7 +329,7 @@ async fn what_a_backend_says_before_it_is_asked_is_no_answer() {
     speaking.join().unwrap();
     assert!(refused.is_ok(), "it is always taken for the answer");
 
-    // By TLS 1.3 a server may send right behind its part of the handshake.
+    // In TLS 1.3, a server may send data immediately after its part of the handshake.
     let authority = Authority::new();
     let mut config = authority.server(tls::TLS13, &authority.pair(&["a"]));
     config.send_half_rtt_data = true;
@@ -353,7 +353,7 @@ async fn what_a_backend_says_before_it_is_asked_is_no_answer() {
     }
 }
 
-/// Answers each request by its target, and each second one with an answer more in the same write.
+/// Responds to each request with its target. Every second write includes an extra response.
 async fn answer_too_much(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
     for at in 1.. {
         let mut head = Vec::new();

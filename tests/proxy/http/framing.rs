@@ -1,4 +1,4 @@
-//! Messages that two recipients could read in two ways: none of them passes, and its neighbours do.
+//! Messages with ambiguous framing are rejected, and similar valid messages are accepted.
 
 use rustls::ClientConfig;
 use tidegate::net::tls::Trust;
@@ -14,14 +14,14 @@ trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
-/// A proxy as clients reach it: plain, or by TLS.
+/// A proxy that clients reach over plaintext or TLS.
 struct Front {
     proxy: Proxy,
     tls: Option<Arc<ClientConfig>>,
 }
 
 impl Front {
-    /// One of each kind that runs `plan`.
+    /// Starts a plaintext proxy and a TLS proxy that run `plan`.
     async fn both(plan: RulePlan, authority: &Authority) -> [Front; 2] {
         let tls = terminated(terminate(&[&authority.pair(&["localhost"])]));
         let by_tls = RulePlan { tls: Some(tls), ..plan.clone() };
@@ -45,10 +45,10 @@ impl Front {
     }
 }
 
-/// Requests that must not pass, with the status that each is answered with.
+/// Requests that must be rejected, with the expected status.
 fn refused_requests() -> Vec<(u16, String)> {
     let mut all = Vec::new();
-    // Where the body ends.
+    // Body framing.
     for (status, fields) in [
         (400, "Content-Length: 5\r\nTransfer-Encoding: chunked"),
         (400, "Transfer-Encoding: chunked\r\nContent-Length: 5"),
@@ -91,7 +91,7 @@ fn refused_requests() -> Vec<(u16, String)> {
     ] {
         all.push((status, format!("{POST}{fields}\r\n\r\n0\r\n\r\n")));
     }
-    // The first lines.
+    // Request line and header syntax.
     for (status, head) in [
         (400, "GET / HTTP/1.1\r\n"),
         (400, "GET / HTTP/1.1\r\nHost: a/b\r\n"),
@@ -123,7 +123,7 @@ fn refused_requests() -> Vec<(u16, String)> {
     ] {
         all.push((status, format!("{head}\r\n")));
     }
-    // Chunks.
+    // Chunked encoding.
     let long = "x".repeat(257);
     for body in [
         "+5\r\nhello\r\n0\r\n\r\n",
@@ -151,9 +151,9 @@ fn refused_requests() -> Vec<(u16, String)> {
     ] {
         all.push((400, format!("{CHUNKED}{body}")));
     }
-    // Almost what HTTP/2 begins with.
+    // Almost the HTTP/2 connection preface.
     all.push((505, "PRI * HTTP/2.0\r\n\r\nSN\r\n\r\n".to_owned()));
-    // What is too large.
+    // Size limits.
     all.push((431, format!("{GET}X: {}\r\n\r\n", "x".repeat(32 * 1024))));
     all.push((431, format!("{GET}X: {}\r\n\r\n", "x".repeat(40 * 1024))));
     all.push((431, format!("{GET}{}\r\n", "X: a\r\n".repeat(100))));
@@ -172,14 +172,14 @@ async fn requests_that_could_be_read_in_two_ways_get_an_answer_and_reach_no_back
     assert_eq!(backend.connections(), 0);
 }
 
-/// Their beginning may be at a backend before their end is here.
+/// The start of such a request may reach a backend before the proxy has read the rest.
 #[tokio::test]
 async fn trailers_that_are_too_large_are_refused() {
     let trailers = format!("0\r\na: {}\r\n\r\n", "x".repeat(32 * 1024));
     assert_refused(&Backend::echo().await, &[(400, format!("{CHUNKED}{trailers}"))]).await;
 }
 
-/// Each of these requests gets one answer, with this status, in plaintext and over TLS.
+/// Asserts that each request gets exactly one response with the given status, with and without TLS.
 async fn assert_refused(backend: &Backend, requests: &[(u16, String)]) {
     let mut plan = http_plan(&[backend.address]);
     plan.http.as_mut().unwrap().options.max_body = Some(1000);
@@ -192,7 +192,8 @@ async fn assert_refused(backend: &Backend, requests: &[(u16, String)]) {
             client.0.shutdown().await.unwrap();
             let answers = client.rest().await;
             let expected = format!("HTTP/1.1 {status} ");
-            // One answer: what follows the head was not taken for a request.
+            // A single response proves that the bytes after the headers were not parsed as a
+            // request.
             if !answers.starts_with(&expected) || answers.matches("HTTP/1.1 ").count() != 1 {
                 let shown = |text: &str| text.chars().take(120).collect::<String>();
                 let (kind, request, answers) = (front.kind(), shown(request), shown(&answers));
@@ -281,7 +282,7 @@ async fn a_chunk_that_breaks_later_ends_both_connections() {
     assert!(!rest.ends_with("0\r\n\r\n"), "the backend must not take it for whole: {rest:?}");
 }
 
-/// Answers that must not pass, or not whole.
+/// Responses that must be rejected or truncated.
 const BROKEN_ANSWERS: &[&str] = &[
     "HTTP/1.1 200 OK\r\nContent-Length: 2\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n",
     "HTTP/1.1 200 OK\r\nContent-Length: 2\r\nContent-Length: 3\r\n\r\nabc",
@@ -357,7 +358,7 @@ async fn the_legal_neighbours_of_these_answers_pass() {
         ),
         ("HTTP/1.0 200 OK\r\nContent-Length: 2\r\nConnection: close\r\n\r\nab", "\r\n\r\nab"),
         ("HTTP/1.1 200 OK\r\nX: \u{e4}\r\nContent-Length: 2\r\n\r\nab", "X: \u{e4}\r\n"),
-        // As nginx sends what its configuration has in several lines.
+        // nginx sends this for a header value that spans several lines of its configuration.
         (
             "HTTP/1.1 200 OK\r\nX: a;\n\tb;\r\n c\r\nContent-Length: 2\r\n\r\nab",
             "\r\nX: a; \tb;   c\r\nContent-Length: 2\r\n",

@@ -1,4 +1,4 @@
-//! Requests that are shared out among groups of backends.
+//! Traffic splitting across backend groups.
 
 use std::time::{Duration, Instant};
 
@@ -44,7 +44,7 @@ async fn the_share_of_a_group_that_is_down_goes_to_the_others() {
     let mut client = Client::of(&proxy).await;
     let (mut answered, mut seen) = (0, [0, 0]);
     let until = Instant::now() + SOON;
-    // The others have a fifth: so many in a row are no chance.
+    // The other groups have 20% of the weight, so 40 consecutive successes are not chance.
     while answered < 40 {
         assert!(Instant::now() < until, "only {answered} in a row");
         let answer = client.ask("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
@@ -54,7 +54,7 @@ async fn the_share_of_a_group_that_is_down_goes_to_the_others() {
     assert!(seen.iter().all(|count| *count > 0), "{seen:?}");
 }
 
-/// No check tells that one of them is of no use.
+/// No health check detects the unusable group.
 #[tokio::test]
 async fn a_request_that_one_group_cannot_serve_goes_to_another() {
     let closed = Played::new().await.address;
@@ -69,7 +69,7 @@ async fn a_request_that_one_group_cannot_serve_goes_to_another() {
         plan.http.as_mut().unwrap().routes = vec![route];
         let proxy = Proxy::of(plan).await;
         let mut client = Client::of(&proxy).await;
-        // Half of them begin with the group that is of no use.
+        // Half of the requests try the unusable group first.
         for _ in 0..20 {
             let answer = client.ask("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
             assert!(answer.ends_with("good"), "{answer}");

@@ -24,7 +24,7 @@ struct H2Backend {
     address: SocketAddr,
     connections: Arc<AtomicUsize>,
     requests: Arc<AtomicUsize>,
-    /// Connections that have not ended.
+    /// Number of open connections.
     live: Arc<AtomicUsize>,
     task: JoinHandle<()>,
 }
@@ -38,7 +38,7 @@ impl H2Backend {
         H2Backend::ending(builder, answer, |_, _| {}).await
     }
 
-    /// As [`H2Backend::start`]; `end` may end a connection that has taken so many requests.
+    /// Like [`H2Backend::start`], but `end` may close a connection based on its request count.
     async fn ending<F, A>(
         builder: Builder,
         answer: A,
@@ -79,7 +79,7 @@ impl H2Backend {
         H2Backend { address, connections, requests, live, task }
     }
 
-    /// Answers with what it got: the target, the names of the fields, the body and the trailers.
+    /// Echoes the request's target, header names, body and trailers.
     async fn echo() -> H2Backend {
         H2Backend::start(Builder::new(), echo).await
     }
@@ -120,12 +120,12 @@ async fn echo(request: Request<RecvStream>, mut reply: SendResponse<Bytes>) {
     let _ = answer.send_trailers(trailers);
 }
 
-/// Answers with this body, whose length it tells.
+/// Responds with `body` and a `Content-Length`.
 fn answer_with(reply: &mut SendResponse<Bytes>, body: &'static str) {
     let head = Response::builder().header("content-length", body.len()).body(()).unwrap();
     if let Ok(mut stream) = reply.send_response(head, false) {
         let _ = stream.send_data(Bytes::from_static(body.as_bytes()), false);
-        // As Go's servers do.
+        // End with an empty DATA frame, as Go servers do.
         let _ = stream.send_data(Bytes::new(), true);
     }
 }
@@ -159,7 +159,7 @@ fn h2_plan(backends: &[SocketAddr]) -> RulePlan {
     plan
 }
 
-/// The answers to `count` requests that come at once, each of a client of its own.
+/// Sends `count` concurrent requests from separate clients and returns the responses.
 async fn all_at_once(proxy: &Proxy, count: usize, request: &'static str) -> Vec<String> {
     let mut clients = JoinSet::new();
     for _ in 0..count {

@@ -1,4 +1,4 @@
-//! Headers that a rule changes on all its requests and answers.
+//! Rule-level edits to request and response headers.
 
 use tidegate::proxy::http_plan::{HeaderEdits, RouteMatch, RoutePlan};
 
@@ -51,7 +51,7 @@ async fn one_route_serves_several_hosts_and_counts_them_together() {
     }
     let snapshot = proxy.snapshot.current();
     let http = snapshot.rules[0].http.as_ref().unwrap();
-    // Behind its answer.
+    // A request is counted after its response is sent.
     until("each is counted", || {
         let counts = http.counts().map(|(name, counts)| (name, counts.requests()));
         counts.collect::<Vec<_>>() == [("fixed", 2), ("#none", 1)]

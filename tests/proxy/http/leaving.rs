@@ -1,4 +1,4 @@
-//! Clients that go, or say that they send no more.
+//! Clients that disconnect or half-close.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use socket2::SockRef;
 use super::*;
 
 const GET: &str = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
-/// An end that comes so late behind a request is that of a client that gave up.
+/// A half-close this long after the request means that the client gave up.
 const LATER: Duration = Duration::from_millis(200);
 
 #[tokio::test]
@@ -24,7 +24,7 @@ async fn the_backend_of_a_client_that_gave_up_is_let_go() {
     proxy.has_ended("client_gone", 1).await;
 }
 
-/// The fault was: what a client had sent more hid that it was gone.
+/// Extra data sent by a client must not hide its disconnect.
 #[tokio::test]
 async fn nothing_more_is_sent_for_a_client_that_has_reset_its_connection() {
     let more = "POST /more HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nhello";
@@ -39,7 +39,7 @@ async fn nothing_more_is_sent_for_a_client_that_has_reset_its_connection() {
         SockRef::from(&client.0).set_linger(Some(Duration::ZERO)).unwrap();
         drop(client);
         if answered {
-            // In the same moment.
+            // The response races with the disconnect.
             upstream.0.try_write(ok("late").as_bytes()).unwrap();
         }
         proxy.has_ended("client_gone", 1).await;

@@ -1,4 +1,4 @@
-//! Requests over a limit, and what their clients are told.
+//! Rate-limited requests and the responses that their clients receive.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ use tidegate::traffic::{Access, Action};
 use super::*;
 use crate::limits::limited;
 
-/// A route that answers by itself.
+/// A route with a fixed response.
 pub(super) fn fixed() -> RoutePlan {
     RoutePlan {
         name: "fixed".to_owned(),
@@ -37,7 +37,7 @@ pub(super) fn fixed() -> RoutePlan {
     }
 }
 
-/// Two requests at once over all routes, then one in ten seconds.
+/// Allows a burst of two requests across all routes, then one request per 10 seconds.
 async fn limited_proxy(backend: SocketAddr, told: bool) -> Proxy {
     limited_by(Action::Reject, backend, told).await
 }
@@ -117,7 +117,7 @@ async fn a_client_over_its_limit_learns_when_to_come_again_and_keeps_its_connect
     let backend = Backend::echo().await;
     let proxy = limited_proxy(backend.address, false).await;
     let mut client = Client::of(&proxy).await;
-    // What a route answers by itself counts, too.
+    // Fixed responses also count against the limit.
     let fixed = client.ask("GET /fixed HTTP/1.1\r\nHost: a\r\n\r\n").await;
     assert!(fixed.ends_with("\r\n\r\nfixed"), "{fixed}");
     let get = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";

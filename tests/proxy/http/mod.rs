@@ -1,4 +1,4 @@
-//! Requests of HTTP/1.x through a rule that reads them, byte by byte where that matters.
+//! HTTP/1.x requests through an HTTP rule, verified byte by byte where that matters.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -45,7 +45,7 @@ mod sticky;
 mod timeouts;
 mod waiting;
 
-/// A backend that reads whole requests and answers each by what `answer` makes of its bytes.
+/// A backend that reads complete requests and responds with the result of `answer`.
 pub(crate) struct Backend {
     pub(crate) address: SocketAddr,
     connections: Arc<AtomicUsize>,
@@ -59,7 +59,7 @@ impl Backend {
         Backend::by_tls(None, answer).await
     }
 
-    /// As [`Backend::answering`], by TLS where there is an acceptor.
+    /// Like [`Backend::answering`], but uses TLS if an acceptor is given.
     pub(crate) async fn by_tls<F>(acceptor: Option<TlsAcceptor>, answer: F) -> Backend
     where
         F: Fn(&str) -> String + Clone + Send + Sync + 'static,
@@ -83,12 +83,12 @@ impl Backend {
         Backend { address, connections }
     }
 
-    /// Answers with what it got.
+    /// Echoes each request in the response body.
     pub(crate) async fn echo() -> Backend {
         Backend::answering(ok).await
     }
 
-    /// Connections that were made to it.
+    /// Number of accepted connections.
     pub(crate) fn connections(&self) -> usize {
         self.connections.load(Ordering::SeqCst)
     }
@@ -105,7 +105,7 @@ async fn serve(mut stream: impl AsyncRead + AsyncWrite + Unpin, answer: impl Fn(
     }
 }
 
-/// A backend whose part the test plays itself.
+/// A backend that the test drives directly.
 pub(crate) struct Played {
     pub(crate) address: SocketAddr,
     listener: TcpListener,
@@ -117,19 +117,20 @@ impl Played {
         Played { address: listener.local_addr().unwrap(), listener }
     }
 
-    /// The next connection of the proxy; what it sends is read as a client's answers are.
+    /// Accepts the next connection from the proxy. It is wrapped in `Client` to reuse its read
+    /// methods.
     pub(crate) async fn accept(&self) -> Client {
         let accepted = timeout(SOON, self.listener.accept()).await.expect("no connection in time");
         Client(accepted.unwrap().0)
     }
 }
 
-/// An answer with this body.
+/// A 200 response with `body`.
 pub(crate) fn ok(body: &str) -> String {
     format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len())
 }
 
-/// One message with its body, as far as Content-Length or chunks tell; `None`: the end.
+/// Reads one message, framed by `Content-Length` or chunked encoding. Returns `None` at EOF.
 pub(crate) async fn read_message(stream: &mut (impl AsyncRead + Unpin)) -> Option<String> {
     let mut bytes = Vec::new();
     let mut byte = [0];
@@ -157,12 +158,12 @@ pub(crate) async fn read_message(stream: &mut (impl AsyncRead + Unpin)) -> Optio
     Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// A rule that reads requests, before `backends`.
+/// An HTTP rule for `backends`.
 pub(crate) fn http_plan(backends: &[SocketAddr]) -> RulePlan {
     RulePlan { http: Some(HttpPlan::default()), ..plan(backends) }
 }
 
-/// A client that sends what it likes.
+/// A client that sends raw bytes.
 pub(crate) struct Client<S = TcpStream>(pub(crate) S);
 
 impl Client {
@@ -192,12 +193,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         String::from_utf8_lossy(&bytes).into_owned()
     }
 
-    /// The next head, whatever it says of a body.
+    /// Reads the next header section, without the body.
     pub(crate) async fn head(&mut self) -> String {
         self.until("\r\n\r\n").await
     }
 
-    /// Everything up to the end of the connection, which must be one in order.
+    /// Reads until the connection closes, which must happen cleanly.
     pub(crate) async fn rest(&mut self) -> String {
         let mut rest = Vec::new();
         let read = timeout(SOON, self.0.read_to_end(&mut rest)).await.expect("no end in time");
@@ -206,7 +207,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         rest
     }
 
-    /// The next answer with its body.
+    /// Reads the next response, including its body.
     pub(crate) async fn answer(&mut self) -> String {
         let read = timeout(SOON, read_message(&mut self.0)).await.expect("no answer in time");
         read.expect("no answer, but an end")
@@ -217,7 +218,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         self.answer().await
     }
 
-    /// Whether the connection comes to an end in order.
+    /// Returns whether the connection closes cleanly.
     pub(crate) async fn ends(&mut self) -> bool {
         let mut rest = Vec::new();
         timeout(SOON, self.0.read_to_end(&mut rest)).await.expect("no end in time").is_ok()

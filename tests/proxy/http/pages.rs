@@ -1,4 +1,4 @@
-//! Answers of our own in the form that the rule's user has given them.
+//! Custom error pages for local responses.
 
 use tidegate::http::accept::Format;
 use tidegate::http::error_page::{ErrorPage, ErrorPages};
@@ -26,7 +26,7 @@ async fn refusals_look_as_the_rule_says_but_for_programs_that_read_json() {
     assert!(answer.contains("\r\n\r\n{\"status\":404,"), "{answer}");
     let answer = client.ask("TRACE / HTTP/1.1\r\nHost: a\r\n\r\n").await;
     assert!(answer.contains("\r\n\r\n<h1>404</h1>"), "{answer}");
-    // Nothing is known of a client whose head could not be read.
+    // Nothing is known about a client whose request headers could not be parsed.
     let answer = client.ask("GET / HTTP/1.1\r\n\r\n").await;
     assert!(answer.contains("\r\n\r\n<h1>400</h1>host_missing, "), "{answer}");
 }

@@ -157,7 +157,7 @@ async fn requests_over_tls_are_served_like_others_and_their_answers_end_whole() 
         let last = "GET /2 HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n";
         client.write_all([&first, last].concat().as_bytes()).await.unwrap();
         let mut answers = String::new();
-        // An end without close_notify would be an error here.
+        // Closing without close_notify would cause an error here.
         timeout(SOON, client.read_to_string(&mut answers)).await.unwrap().unwrap();
         assert_eq!(answers.matches("HTTP/1.1 200 OK\r\n").count(), 2);
         assert_eq!(answers.matches("X-Forwarded-Proto: https\r\n").count(), 2);

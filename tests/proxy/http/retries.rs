@@ -17,7 +17,7 @@ use crate::support::{bytes, until};
 const GET: &str = "GET /a HTTP/1.1\r\nHost: a\r\n\r\n";
 const SHORT: Duration = Duration::from_millis(100);
 
-/// A rule whose requests go to the first backend, and to the others only after that one.
+/// A rule that tries the first backend before any of the others.
 fn retrying(backends: &[SocketAddr], change: impl FnOnce(&mut RetryPlan)) -> RulePlan {
     let mut plan = http_plan(backends);
     plan.pool.backends.iter_mut().skip(1).for_each(|backend| backend.backup = true);
@@ -37,7 +37,7 @@ fn failure(status: u16, body: &str) -> String {
     ok(body).replacen("200 OK", &format!("{status} Failed"), 1)
 }
 
-/// Answers every request with this failure.
+/// Responds to every request with this error.
 async fn failing(status: u16, body: &'static str) -> Backend {
     Backend::answering(move |_| failure(status, body)).await
 }
@@ -60,7 +60,7 @@ async fn a_failed_answer_leads_to_another_backend_and_a_404_does_not() {
         let expected = if retried { 200 } else { status };
         assert!(answer.starts_with(&format!("HTTP/1.1 {expected} ")), "{status}: {answer}");
         assert_eq!(second.connections(), usize::from(retried), "{status}");
-        // It is counted when its answer has begun.
+        // The retry is counted once its response has started.
         until("it is counted", || proxy.stats.retries()[0].1 == u64::from(retried)).await;
     }
 }
@@ -82,7 +82,7 @@ async fn when_every_try_has_failed_the_client_gets_the_last_backends_own_answer(
     .await;
 }
 
-/// More than anybody reads ahead.
+/// The body is larger than any read-ahead buffer.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_answer_goes_on_where_it_was_when_no_later_backend_gives_one() {
     let long = "0123456789".repeat(100_000);
@@ -126,7 +126,8 @@ async fn what_a_backend_has_taken_is_repeated_only_by_methods_that_may_be() {
     assert!(answer.starts_with("HTTP/1.1 200 ") && answer.ends_with("\r\n\r\nbody"), "{answer}");
 }
 
-/// It can be told from one that a backend has read only when the end came first, which is most often.
+/// The proxy knows that the backend did not read the request only if the close arrived first, which
+/// is the usual case.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_post_that_comes_to_a_closed_connection_goes_to_another_backend() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -160,7 +161,7 @@ async fn a_body_that_comes_in_pieces_is_sent_again_whole() {
         (format!("Content-Length: {length}"), content.clone()),
         ("Transfer-Encoding: chunked".to_owned(), format!("{length:x}\r\n{content}\r\n0\r\n\r\n")),
     ] {
-        // The first one fails while the body comes, and behind it.
+        // The first backend fails either during the body or after it.
         for early in [true, false] {
             let (first, second) = (Played::new().await, Backend::echo().await);
             let plan = retrying(&[first.address, second.address], with_defaults);
@@ -182,7 +183,7 @@ async fn a_body_that_comes_in_pieces_is_sent_again_whole() {
             let answer = client.answer().await;
             assert!(answer.starts_with("HTTP/1.1 200 "), "{framing}, early {early}: {answer}");
             assert!(answer.contains(&content), "{framing}, early {early}: it is not whole");
-            // What follows is the next request.
+            // The bytes after the body are parsed as the next request.
             drop(failed);
             client.send(GET).await;
             let mut upstream = first.accept().await;
@@ -210,7 +211,7 @@ async fn a_long_body_streams_and_is_not_sent_again_once_it_has_gone() {
     assert!(answer.starts_with("HTTP/1.1 502 "), "{answer}");
     assert_eq!(second.connections(), 0);
 
-    // Before that it is: a client that asks for leave has sent nothing yet.
+    // A retry is still possible while the client is waiting for `100 Continue`.
     let (first, second) = (Played::new().await, Played::new().await);
     let proxy = Proxy::of(retrying(&[first.address, second.address], with_defaults)).await;
     let mut client = Client::of(&proxy).await;
@@ -241,7 +242,7 @@ async fn a_backend_that_is_slow_to_begin_is_left_for_another_one() {
     assert!(client.answer().await.starts_with("HTTP/1.1 200 "));
     assert_eq!(upstream.rest().await, "", "its request was given up");
 
-    // Without another one it is waited for, and not asked twice.
+    // With no other usable backend, the proxy keeps waiting and does not resend the request.
     for others in [&[][..], &[nobody().await]] {
         let backends = [&[first.address][..], others].concat();
         let proxy = Proxy::of(retrying(&backends, quick)).await;
@@ -252,7 +253,7 @@ async fn a_backend_that_is_slow_to_begin_is_left_for_another_one() {
         tokio::time::sleep(5 * SHORT).await;
         upstream.send(&ok("late")).await;
         assert!(client.answer().await.ends_with("late"));
-        // Nor is a stream cut that has begun.
+        // A response stream that has started is not interrupted either.
         client.send(GET).await;
         upstream.head().await;
         upstream.send("HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\n").await;
@@ -267,7 +268,7 @@ async fn a_backend_that_is_slow_to_begin_is_left_for_another_one() {
 #[tokio::test]
 async fn the_only_backend_is_asked_again_behind_a_pause_while_it_restarts() {
     for request in [GET, &post("body")] {
-        // Whoever connects to a port that is taken, and not listened to, is refused.
+        // Connections to a port that is bound but not listening are refused.
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let address = socket.local_addr().unwrap();
@@ -297,7 +298,7 @@ async fn a_backend_that_says_when_to_come_again_is_not_asked_before() {
         let answer = Client::of(&proxy).await.ask(GET).await;
         assert!(answer.starts_with("HTTP/1.1 503 ") && answer.ends_with("busy"), "{answer}");
         assert_eq!(count.load(Ordering::SeqCst), tries, "{told}");
-        // The first one rests again when the second answer has come.
+        // The first connection returns to the pool once the second response has arrived.
         assert_eq!(backend.connections(), tries.min(2), "{told}");
     }
 }
@@ -336,11 +337,11 @@ async fn one_deadline_holds_for_all_tries() {
     let began = Instant::now();
     let proxy = Proxy::of(plan).await;
     let answer = Client::of(&proxy).await.ask(GET).await;
-    // What the tries came to says more than that the time is over.
+    // The error from the attempts is more informative than a timeout.
     assert!(answer.starts_with("HTTP/1.1 502 "), "{answer}");
     assert!(answer.contains("connect_failed"), "{answer}");
     let took = began.elapsed();
-    // Ten tries would take four seconds at least.
+    // Ten attempts would take at least four seconds.
     assert!((3 * SHORT..20 * SHORT).contains(&took), "{took:?}");
 }
 
@@ -363,11 +364,11 @@ async fn an_upgrade_goes_to_the_backend_that_takes_it() {
         .await;
     assert!(client.head().await.starts_with("HTTP/1.1 101 "));
     tokio::time::sleep(3 * SHORT).await;
-    // The backend takes what follows for another request, which shows that it came through.
+    // The backend parses the tunneled bytes as another request, which proves that they arrived.
     assert!(client.ask("PING / HTTP/1.1\r\nHost: b\r\n\r\n").await.contains("PING / HTTP/1.1"));
 }
 
-/// Else the next request on it would be read as the rest of that body.
+/// Otherwise the backend would read the next request as the rest of the body.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_connection_whose_request_was_never_sent_whole_serves_no_other() {
     const LENGTH: usize = 1 << 20;
@@ -388,7 +389,7 @@ async fn a_connection_whose_request_was_never_sent_whole_serves_no_other() {
     assert_eq!(busy.rest().await, "", "it got nothing more, and its connection has ended");
 }
 
-/// As a stream of messages both ways has it: neither side waits for the other's end.
+/// In a bidirectional stream, neither side waits for the other to finish.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_goes_both_ways_at_once_does_so_with_retries() {
     const LENGTH: usize = 300_000;
@@ -402,7 +403,7 @@ async fn what_goes_both_ways_at_once_does_so_with_retries() {
     ] {
         echoed(proxy.connect().await, &framing, body).await;
     }
-    // A message that is answered before the next one is sent.
+    // Each message gets a reply before the next is sent.
     let mut client = Client::of(&proxy).await;
     client.send("POST / HTTP/1.1\r\nHost: a\r\nX-Length: 10\r\nContent-Length: 10\r\n\r\n").await;
     client.head().await;
@@ -412,7 +413,7 @@ async fn what_goes_both_ways_at_once_does_so_with_retries() {
     }
 }
 
-/// By the fewest connections, one that refuses them is always the next choice.
+/// Under least connections, a backend that refuses connections is always the next choice.
 #[tokio::test]
 async fn a_backend_that_refuses_connections_is_left_out_of_the_next_try() {
     let good = Backend::echo().await;
@@ -451,7 +452,7 @@ async fn a_restart_is_waited_for_also_while_the_circuit_of_another_backend_is_op
     assert!(client.answer().await.ends_with("back"));
 }
 
-/// A circuit breaker has a list of its own: this one is meant for the client.
+/// The circuit breaker has its own list of failure statuses. A 429 concerns only the client.
 #[tokio::test]
 async fn a_429_that_leads_to_another_backend_opens_no_circuit() {
     let (first, second) = (failing(429, "first").await, Backend::echo().await);

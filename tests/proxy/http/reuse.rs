@@ -1,10 +1,10 @@
-//! Connections to backends that served a request before.
+//! Reuse of backend connections.
 
 use super::*;
 
 const GET: &str = "GET /again HTTP/1.1\r\nHost: a\r\n\r\n";
 
-/// A client and a backend behind a first request, whose connections rest.
+/// Completes one request and returns the idle client and backend connections.
 async fn served(backend: &Played, proxy: &Proxy) -> (Client, Client) {
     let mut client = Client::of(proxy).await;
     client.send("GET /first HTTP/1.1\r\nHost: a\r\n\r\n").await;
@@ -50,7 +50,7 @@ async fn what_may_not_be_sent_twice_becomes_502() {
     let answer = client.answer().await;
     assert!(answer.starts_with("HTTP/1.1 502 "), "{answer}");
     assert!(!answer.contains("Connection: close"), "all of the request has come: {answer}");
-    // The client's connection goes on.
+    // The client connection stays usable.
     client.send(GET).await;
     let mut upstream = backend.accept().await;
     assert!(upstream.head().await.starts_with("GET /again "), "the POST came twice");
@@ -62,7 +62,7 @@ async fn a_connection_that_was_closed_while_it_rested_is_not_used() {
     let proxy = Proxy::of(http_plan(&[backend.address])).await;
     let (mut client, upstream) = served(&backend, &proxy).await;
     drop(upstream);
-    // Not even for what cannot be sent twice: the end is there to be seen.
+    // Even a non-idempotent request succeeds, because the close is detected before it is sent.
     client.send("POST /post HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n").await;
     let mut upstream = backend.accept().await;
     assert!(upstream.head().await.starts_with("POST /post "));
@@ -70,7 +70,7 @@ async fn a_connection_that_was_closed_while_it_rested_is_not_used() {
     assert!(client.answer().await.ends_with("new"));
 }
 
-/// Its backend may close it at the very moment when the next request comes.
+/// The backend may close a pooled connection just as the next request arrives.
 #[tokio::test]
 async fn a_connection_that_its_backend_is_about_to_close_is_not_used() {
     for (timeout, reused) in [(1, false), (60, true)] {

@@ -1,4 +1,4 @@
-//! Clients that keep their backends.
+//! Sticky sessions.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,12 +20,12 @@ use super::*;
 struct Browser(BTreeMap<String, String>);
 
 impl Browser {
-    /// Asks for `path` on a connection of its own.
+    /// Requests `path` on a new connection.
     async fn get(&mut self, proxy: &Proxy, path: &str) -> String {
         self.ask(proxy, &format!("GET {path} HTTP/1.1\r\nHost: a\r\n")).await
     }
 
-    /// Sends this head with its cookies.
+    /// Sends `head` with the stored cookies.
     async fn ask(&mut self, proxy: &Proxy, head: &str) -> String {
         let cookies: Vec<_> =
             self.0.iter().map(|(name, value)| format!("{name}={value}")).collect();
@@ -35,7 +35,7 @@ impl Browser {
         };
         let mut client = Client::of(proxy).await;
         client.send(&format!("{head}{cookies}\r\n")).await;
-        // A HEAD has no body, whatever it says.
+        // A response to HEAD has no body, regardless of its headers.
         let answer =
             if head.starts_with("HEAD") { client.head().await } else { client.answer().await };
         for set in answer.lines().filter_map(|line| line.strip_prefix("Set-Cookie: ")) {
@@ -46,12 +46,12 @@ impl Browser {
     }
 }
 
-/// Who has answered.
+/// The name of the backend that responded.
 fn name(answer: &str) -> &str {
     answer.split("\r\n\r\n").nth(1).and_then(|body| body.lines().next()).unwrap_or_default()
 }
 
-/// Says its name, and what it was asked.
+/// A backend that responds with its name and the request.
 async fn server(name: &'static str) -> Backend {
     Backend::answering(move |request| ok(&format!("{name}\n{request}"))).await
 }
@@ -71,7 +71,7 @@ fn options(sticky: StickyPlan) -> HttpOptions {
     HttpOptions { sticky: Some(sticky), ..HttpOptions::default() }
 }
 
-/// A rule whose clients keep their backends by a cookie.
+/// A rule with cookie-based sticky sessions.
 fn sticky_plan(backends: &[SocketAddr]) -> RulePlan {
     let mut plan = http_plan(backends);
     plan.http.as_mut().unwrap().options = options(StickyPlan::Cookie(cookie()));
@@ -113,7 +113,7 @@ async fn a_client_keeps_its_backend_and_is_told_once() {
             let next = browser.get(&proxy, "/").await;
             assert_eq!(name(&next), name(&first));
             assert!(!next.contains("Set-Cookie") && !next.contains("Cache-Control"), "{next}");
-            // What is for the proxy goes to the proxy alone.
+            // The proxy's own cookie is not forwarded to the backend.
             assert!(next.contains("\r\nCookie: session=\"1\"\r\n"), "{next}");
         }
         names.push(name(&first).to_owned());
@@ -149,7 +149,7 @@ async fn every_kind_of_answer_of_a_backend_tells_its_client_and_none_of_ours_doe
         ("GET /302 HTTP/1.1\r\nHost: a\r\n", true, true),
         ("GET /304 HTTP/1.1\r\nHost: a\r\n", true, false),
         ("GET /101 HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\nUpgrade: x\r\n", true, false),
-        // Another one may do better.
+        // No cookie is set on an error, because another backend may succeed.
         ("GET /503 HTTP/1.1\r\nHost: a\r\n", false, false),
         ("GET /fixed HTTP/1.1\r\nHost: a\r\n", false, false),
         ("GET /%00 HTTP/1.1\r\nHost: a\r\n", false, false),
@@ -203,7 +203,7 @@ async fn the_cookie_goes_with_a_client_whose_backend_died_and_it_stays_there() {
     let all = [a.address, b.address, address];
     let proxy = Proxy::of(sticky_plan(&all)).await;
     let mut browser = Browser::default();
-    // One whose backend is the third: what answers there is no HTTP.
+    // Pin a client to the third backend, which then stops serving HTTP.
     let third = tokio::spawn(async move {
         let (mut stream, _) = gone.accept().await.unwrap();
         read_message(&mut stream).await;
@@ -298,7 +298,7 @@ async fn a_cookie_that_routes_with_and_without_groups_share_is_set_once_for_each
     for _ in 0..4 {
         let mut browser = Browser::default();
         let first = browser.get(&proxy, "/").await;
-        // It learns of the group.
+        // This request adds the group to the cookie.
         browser.get(&proxy, "/app").await;
         for path in ["/", "/app", "/", "/app"] {
             let answer = browser.get(&proxy, path).await;

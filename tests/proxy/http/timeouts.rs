@@ -1,4 +1,4 @@
-//! Each wait has an end of its own, and none ends what moves.
+//! Each wait has its own timeout, and no timeout interrupts a transfer that is making progress.
 
 use std::path::Path;
 use std::time::Duration;
@@ -33,7 +33,7 @@ async fn a_head_that_stops_halfway_gets_408_and_one_that_never_begins_a_silent_e
     let answer = client.rest().await;
     assert!(answer.starts_with("HTTP/1.1 408 "), "{answer}");
     assert!(answer.contains("Connection: close\r\n"), "{answer}");
-    // Also behind a request: the time of a head begins with its first byte.
+    // On a reused connection too, the header timeout starts at the first byte.
     let mut client = Client::of(&proxy).await;
     client.ask(GET).await;
     client.send("G").await;
@@ -240,7 +240,7 @@ fn only_line(proxy: Proxy, dir: &Path) -> serde_json::Value {
     serde_json::from_str(&std::fs::read_to_string(dir.join("access.log")).unwrap()).unwrap()
 }
 
-/// Nobody holds the whole body, so somebody has to read.
+/// Neither the proxy nor the backend buffers the whole body, so the client must read.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_echo_to_a_client_that_reads_nothing_while_it_sends_is_cut_by_the_idle_timeout() {
     let backend = backend::Backend::start(answer_by_echo).await;

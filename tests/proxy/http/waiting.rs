@@ -1,4 +1,4 @@
-//! Requests that wait for a full backend, or under the limit of their route.
+//! Requests queued by a backend's or a route's concurrency limit.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -14,10 +14,10 @@ use crate::support::until;
 const GET: &str = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
 const LONG: Duration = Duration::from_secs(60);
 
-/// One request at once, and two that may wait: at the backend, or in a route that has it.
+/// A concurrency limit of one with a queue of two, on the backend or on its route.
 fn one_at_once(backend: SocketAddr, of_route: bool, timeout: Duration) -> RulePlan {
     let mut plan = http_plan(&[backend]);
-    // Each request has a connection of its own, whichever worker it comes from.
+    // Each request uses a new backend connection, regardless of its worker.
     let options = HttpOptions { reuse_backends: false, ..HttpOptions::default() };
     plan.http.as_mut().unwrap().options = options.clone();
     let one = NonZeroU32::new(1);
@@ -51,7 +51,7 @@ async fn asked(backend: &Played) -> Client {
     upstream
 }
 
-/// A client that has asked, and waits behind those before it.
+/// Sends a request that joins the end of the queue.
 async fn waits(proxy: &Proxy) -> Client {
     let before = waiting(proxy);
     let mut client = Client::of(proxy).await;
@@ -74,7 +74,7 @@ async fn requests_wait_in_order_and_beyond_the_queue_they_learn_when_to_come_aga
         assert!(refused.contains("\r\nRetry-After: 1\r\n"), "{refused}");
         assert!(refused.contains("queue_full"), "{refused}");
         for (turn, client) in [&mut first, &mut second, &mut third].into_iter().enumerate() {
-            // The next one is at the backend as soon as this one has its answer.
+            // The next request reaches the backend as soon as this one gets its response.
             upstream.send(&ok(&turn.to_string())).await;
             assert!(client.answer().await.ends_with(&turn.to_string()), "out of turn");
             if turn < 2 {
@@ -94,7 +94,7 @@ async fn a_client_that_leaves_the_queue_makes_room_and_reaches_no_backend() {
         first.send(GET).await;
         let mut upstream = asked(&backend).await;
         let (leaves, mut stays) = (waits(&proxy).await, waits(&proxy).await);
-        // An end right behind the request would be that of a client that waits for its answer.
+        // A half-close right after the request would mean that the client still wants the response.
         tokio::time::sleep(Duration::from_millis(200)).await;
         drop(leaves);
         until("it has left", || waiting(&proxy) == 1).await;
@@ -122,7 +122,7 @@ async fn who_has_waited_long_enough_is_refused() {
     }
 }
 
-/// A stream, an upload and a long poll are requests under way until they have ended.
+/// Streams, uploads and long polls count as in flight until they finish.
 #[tokio::test]
 async fn whatever_is_under_way_holds_its_place_until_its_end() {
     let stream = "HTTP/1.1 200 OK\r\nContent-Length: 8\r\n\r\nhalf";
@@ -165,7 +165,7 @@ async fn the_end_of_a_whole_request_ends_its_wait() {
         http.options.request_timeout = Duration::from_millis(100);
         http.routes.iter_mut().for_each(|route| route.options = http.options.clone());
         let proxy = Proxy::of(plan).await;
-        // What has gone over to another protocol has no such end, and holds the place.
+        // An upgraded connection keeps its slot, because it has no end of response.
         let switch = "Connection: upgrade\r\nUpgrade: x\r\n\r\n";
         let mut first = Client::of(&proxy).await;
         first.send(&format!("GET / HTTP/1.1\r\nHost: a\r\n{switch}")).await;

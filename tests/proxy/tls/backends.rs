@@ -1,5 +1,4 @@
-//! TLS towards backends: whom it believes, what it shows, and what happens with those it cannot
-//! use.
+//! TLS to backends: certificate verification, client certificates and handshake failures.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -31,14 +30,14 @@ async fn greeting(authority: &Authority, pair: &Pair) -> Backend {
     .await
 }
 
-/// What a plain client reads first of `proxy`; `None`: an end.
+/// The first byte that a plaintext client reads from `proxy`, or `None` at EOF.
 async fn word(proxy: &Proxy) -> Option<u8> {
     let mut word = [0];
     let read = proxy.connect().await.read(&mut word).await.unwrap();
     (read == 1).then_some(word[0])
 }
 
-/// A client is on its way to a backend until that has shaken hands.
+/// A connection attempt stays pending until the backend completes its handshake.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn handshakes_beyond_their_bound_wait_and_are_served_later() {
     let authority = Authority::new();
@@ -79,7 +78,7 @@ async fn a_backend_is_believed_by_its_authority_by_a_pin_or_unseen_and_not_other
         (Trust::Roots(stranger.roots()), NAME, false),
         (Trust::Pinned(pair.roots()), "wrong.example", true),
         (Trust::Pinned(other.roots()), NAME, false),
-        // Its issuer is not itself.
+        // Pinning the issuer does not match the certificate.
         (Trust::Pinned(authority.roots()), NAME, false),
         (Trust::Anybody, "wrong.example", true),
         (Trust::System, NAME, false),
@@ -158,8 +157,8 @@ async fn a_backend_that_asks_for_a_certificate_is_shown_ours() {
     }
 }
 
-/// The fault was: a pinned certificate of an old appliance was refused for its version, and so was
-/// any such certificate where none is checked.
+/// Old appliances use X.509 v1 certificates. These must be accepted when they are pinned or when
+/// verification is disabled.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_certificate_of_the_first_version_is_good_where_only_its_key_counts() {
     let (authority, stranger) = (Authority::new(), Authority::new());
@@ -189,7 +188,8 @@ async fn a_certificate_of_the_first_version_is_good_where_only_its_key_counts() 
     }
 }
 
-/// People name a self-signed certificate as its own authority, and most such certificates are none.
+/// Operators often configure a self-signed certificate as its own CA, although most such
+/// certificates are not CA certificates.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_names_a_backends_own_certificate_as_its_authority_is_told_to_pin_it() {
     let authority = Authority::new();
@@ -230,7 +230,7 @@ async fn sessions_with_a_backend_are_resumed() {
         let proxy = with_tls_backends(plan, &authority).await;
         for _ in 0..5 {
             let mut client = proxy.connect().await;
-            // Tickets of TLS 1.3 come with the first bytes at the latest.
+            // TLS 1.3 tickets arrive no later than the first application data.
             client.write_all(b"x").await.unwrap();
             client.read_u8().await.unwrap();
         }
@@ -294,7 +294,8 @@ async fn sessions_are_resumed_no_longer_than_the_backends_certificate_is_good() 
         .await;
         let plan = plan(&[backend.address]);
         let proxy = with_tls_backends(plan, &authority).await;
-        // Its end is a moment and no state: sessions go on until then, and not beyond.
+        // The certificate expires at a fixed time. Sessions may resume until then, but not
+        // afterwards.
         let deadline = end + SOON;
         while word(&proxy).await.is_some() {
             assert!(SystemTime::now() < deadline, "sessions hide that the certificate is expired");

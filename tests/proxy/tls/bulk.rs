@@ -1,4 +1,4 @@
-//! Much, both ways at once, through TLS on one side or on both.
+//! Large full-duplex transfers with TLS on one or both sides.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -68,7 +68,7 @@ async fn a_slow_reader_gets_everything_and_the_backend_has_to_wait_for_it() {
     .await;
     let (proxy, clients) = before(&backend, &authority).await;
     let mut client = connected(&clients[1], &proxy).await;
-    // As much as lies in the kernel's buffers, and no more, is taken from the backend.
+    // The proxy reads no more from the backend than the kernel buffers hold.
     let mut taken = 0;
     while let Ok(piece) = tokio::time::timeout(Duration::from_millis(500), receiver.recv()).await {
         taken += piece.unwrap();
@@ -103,7 +103,7 @@ async fn bandwidth_is_limited_over_tls_as_well() {
     );
     written.unwrap();
     assert!(got.unwrap() == sent);
-    // A pacer's burst is part of a second's worth.
+    // The pacer's burst covers only a fraction of a second.
     assert!(begun.elapsed() >= Duration::from_millis(400), "{:?}", begun.elapsed());
 }
 
@@ -117,7 +117,7 @@ async fn a_silent_connection_with_tls_ends_by_the_idle_timeout() {
     client.write_all(b"x").await.unwrap();
     client.read_u8().await.unwrap();
     let read = tokio::time::timeout(SOON, client.read(&mut [0; 8])).await.unwrap();
-    // It is cut, which must not look like an end.
+    // An aborted connection must not look like a clean close.
     assert_eq!(read.unwrap_err().kind(), std::io::ErrorKind::ConnectionReset);
     proxy.has_ended("idle_timeout", 1).await;
 }

@@ -1,4 +1,4 @@
-//! Ends are passed on as ends, and what was cut off is not.
+//! Clean closes are forwarded as clean closes, and truncation is not.
 
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -21,7 +21,7 @@ async fn a_client_that_sent_close_notify_still_gets_its_answer() {
         client.write_all(b"all of it").await.unwrap();
         client.shutdown().await.unwrap();
         let mut answer = Vec::new();
-        // An end without close_notify would be an error here.
+        // Closing without close_notify would cause an error here.
         client.read_to_end(&mut answer).await.unwrap();
         assert_eq!(answer, b"all of it");
     }
@@ -71,7 +71,7 @@ async fn what_a_client_cut_off_does_not_look_whole_to_a_backend() {
         async move {
             let mut received = Vec::new();
             let ended = stream.read_to_end(&mut received).await.map_err(|error| error.kind());
-            // Many take it ill, and reset.
+            // Many servers treat this as an error and reset the connection.
             stream.get_ref().0.set_zero_linger().unwrap();
             sender.send((received, ended)).await.unwrap();
         }
@@ -82,11 +82,11 @@ async fn what_a_client_cut_off_does_not_look_whole_to_a_backend() {
     for (config, times) in both(&authority).into_iter().zip(1..) {
         let mut client = connected(&config, &proxy).await;
         client.write_all(b"pay 10000").await.unwrap();
-        // The socket alone is ended, as an attacker on the path could do it.
+        // Close the socket without close_notify, as an on-path attacker could.
         client.get_mut().0.shutdown().await.unwrap();
         let (received, ended) = receiver.recv().await.unwrap();
         assert_eq!((&received[..], ended), (&b"pay 10000"[..], Err(ErrorKind::UnexpectedEof)));
-        // The fault is the client's.
+        // The failure is attributed to the client.
         proxy.has_ended("client_closed", times).await;
     }
 }

@@ -1,5 +1,5 @@
-//! Records that no library would send, sealed as if one had: what a client may do that has the
-//! keys.
+//! Correctly encrypted records that no TLS library would send, but that any client with the session
+//! keys can.
 
 use std::sync::Arc;
 
@@ -20,10 +20,10 @@ const ALERT: u8 = 21;
 const HANDSHAKE: u8 = 22;
 const DATA: u8 = 23;
 
-/// What a record holds: its kind, its content, and how much padding.
+/// A record's content type, content and padding length.
 type Held<'a> = (u8, &'a [u8], usize);
 
-/// A client of TLS 1.3 that seals whatever it likes.
+/// A TLS 1.3 client that encrypts arbitrary records.
 struct Forger {
     stream: TcpStream,
     key: LessSafeKey,
@@ -70,7 +70,7 @@ impl Forger {
                 self.stream.read_exact(&mut header).await.unwrap();
                 let mut rest = vec![0; u16::from_be_bytes([header[3], header[4]]).into()];
                 self.stream.read_exact(&mut rest).await.unwrap();
-                // Beside them their kind and the tag; tickets are longer.
+                // Plaintext, content type and authentication tag. Tickets are longer.
                 if rest.len() == 4 + 1 + 16 {
                     return;
                 }
@@ -79,7 +79,7 @@ impl Forger {
         timeout(SOON, reading).await.expect("no word came");
     }
 
-    /// Waits for the connection's end, of whatever kind.
+    /// Waits for the connection to close, cleanly or not.
     async fn is_ended(&mut self) {
         let ended = async { while let Ok(1..) = self.stream.read(&mut [0; 4096]).await {} };
         timeout(SOON, ended).await.expect("the connection was not ended");
@@ -92,7 +92,7 @@ async fn records_that_lead_nowhere_end_the_connection() {
     let (proxy, _) = before(&backend, &authority).await;
     let mut times = 0;
     let too_long = vec![1; (1 << 14) + 1];
-    // The beginning of a message of 16 MiB, and of one that would be taken.
+    // The start of a 16 MiB message, and of a message within the size limit.
     let (huge, long) = ([24, 0xff, 0xff, 0xff].as_slice(), [24, 0, 0xff, 0xff].as_slice());
     let cases: [(&[Held<'_>], usize); 7] = [
         (&[(DATA, b"", 0)], 10_000),
@@ -100,13 +100,13 @@ async fn records_that_lead_nowhere_end_the_connection() {
         (&[(DATA, &too_long[..], 0)], 1),
         (&[(HANDSHAKE, huge, 0), (HANDSHAKE, &[0; 1000], 0)], 200),
         (&[(HANDSHAKE, long, 0), (HANDSHAKE, &[0; 1000], 0)], 200),
-        // Not even in TLS 1.3: a hello.
+        // A ClientHello after the handshake, which TLS 1.3 forbids.
         (&[(HANDSHAKE, &[1, 0, 0, 1, 0], 0)], 1),
         (&[(ALERT, &[2, 80], 0)], 1),
     ];
     for (records, most) in cases {
         let mut forger = Forger::connect(&proxy, &authority).await;
-        // The handshake is over for the other side as well.
+        // Wait until the server has also finished the handshake.
         forger.word().await;
         for count in 0..most {
             let (kind, content, padding) = records[count.min(records.len() - 1)];
@@ -155,7 +155,7 @@ async fn what_a_backend_says_goes_through_while_half_a_message_of_the_client_is_
     let mut forger = Forger::connect(&proxy, &authority).await;
     sender.send(()).await.unwrap();
     forger.word().await;
-    // An update of the client's keys, in records that cut it anywhere, and half a record behind.
+    // A KeyUpdate split across records, followed by a partial record.
     for piece in [&[24, 0][..], &[0], &[1, 0]] {
         let record = forger.record(HANDSHAKE, piece, 0);
         let (first, second) = record.split_at(9);

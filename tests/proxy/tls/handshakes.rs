@@ -1,4 +1,4 @@
-//! Handshakes that take too long, and very many of them.
+//! Handshake timeouts and limits on concurrent handshakes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,10 +14,10 @@ use crate::support::proxy::Proxy;
 use crate::support::tls::{Authority, connect, terminate};
 use crate::support::{SOON, until};
 
-/// The beginning of a hello that never ends.
+/// The start of a ClientHello that is never completed.
 const BEGINNING: [u8; 9] = [22, 3, 1, 1, 0, 1, 0, 0, 0xfc];
 
-/// A whole one.
+/// A complete ClientHello.
 fn hello(config: Arc<rustls::ClientConfig>) -> Vec<u8> {
     let name = rustls::pki_types::ServerName::try_from(NAME).unwrap();
     let mut conn = rustls::ClientConnection::new(config, name).unwrap();
@@ -26,7 +26,7 @@ fn hello(config: Arc<rustls::ClientConfig>) -> Vec<u8> {
     hello
 }
 
-/// A rule whose handshakes must be done in `longest`.
+/// A rule with a handshake timeout of `longest`.
 fn within(longest: Duration, authority: &Authority, backend: &Backend) -> RulePlan {
     let mut plan = ending(terminate(&[&authority.pair(&[NAME])]), &[backend]);
     plan.tls.as_mut().unwrap().handshake_timeout = longest;
@@ -93,13 +93,13 @@ async fn beyond_the_most_handshakes_connections_wait_until_others_are_done() {
     let plan = within(SOON, &authority, &backend);
     let tcp = TcpOptions { max_handshakes: 2, ..TcpOptions::default() };
     let proxy = Proxy::with(plan, tcp, None).await;
-    // Each of the two workers takes its two, wherever the kernel sends them.
+    // Each of the two workers admits two handshakes, however the kernel distributes connections.
     let mut half_open = Vec::new();
     let config = Arc::clone(&both(&authority)[1]);
     while proxy.counts().active < 4 {
         let mut client = proxy.connect().await;
         client.write_all(&hello(Arc::clone(&config))).await.unwrap();
-        // A client that got its answer has completed its handshake, and keeps its place.
+        // A client that received data has completed its handshake and keeps its slot.
         let received = timeout(Duration::from_millis(100), client.read_u8());
         let _ = received.await;
         half_open.push(client);

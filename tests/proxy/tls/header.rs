@@ -20,7 +20,7 @@ use crate::upstream::reset;
 
 const V1: &[u8] = b"PROXY TCP4 192.0.2.1 192.0.2.9 1000 443\r\n";
 
-/// The same in version 2.
+/// The same header in PROXY protocol version 2.
 fn v2() -> Vec<u8> {
     let head = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c";
     [&head[..], &[192, 0, 2, 1, 192, 0, 2, 9, 3, 0xe8, 1, 0xbb]].concat()
@@ -179,8 +179,8 @@ async fn access_and_limits_are_for_the_client_that_the_header_names() {
     assert_eq!(named("192.0.2.1").await.0, 1);
 }
 
-/// What balancers in front send with their own connections: version 2 as HAProxy has it, and as AWS
-/// does, with addresses that mean nothing; and version 1.
+/// Headers that load balancers send for health checks: version 2 from HAProxy, version 2 from AWS
+/// (with meaningless addresses), and version 1.
 const CHECKS: [&[u8]; 3] = [
     b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0",
     b"\r\n\r\n\0\r\nQUIT\n\x20\x11\0\x0c\xc0\0\x02\x01\xc0\0\x02\x02\0\x01\0\x02",
@@ -201,7 +201,7 @@ async fn a_balancers_own_checks_get_through_and_use_up_nobodys_limit() {
     for header in CHECKS.iter().chain(&CHECKS).map(Some).chain([None, None]) {
         let mut check = proxy.connect().await;
         let (from, to) = (check.local_addr().unwrap().port(), proxy.address.port());
-        // As HAProxy checks by version 1.
+        // HAProxy sends this for health checks with version 1.
         let own = format!("PROXY TCP4 127.0.0.1 127.0.0.1 {from} {to}\r\n");
         let header = header.map_or(own.as_bytes(), |header| header);
         check.write_all(&[header, b"x"].concat()).await.unwrap();
@@ -213,7 +213,7 @@ async fn a_balancers_own_checks_get_through_and_use_up_nobodys_limit() {
     client.write_all(&[V1, &b"x"[..]].concat()).await.unwrap();
     assert_eq!(client.read_u8().await.unwrap(), b'x');
     assert_eq!(receiver.recv().await.unwrap()[12], 0x21);
-    // Version 2 may also speak for a client without saying where it is: that one is no check.
+    // Version 2 can also proxy a client without giving its address. That is not a health check.
     let mut client = proxy.connect().await;
     client.write_all(b"\r\n\r\n\0\r\nQUIT\n\x21\0\0\0x").await.unwrap();
     assert_eq!(client.read(&mut [0]).await.unwrap(), 0);
@@ -236,14 +236,14 @@ async fn a_check_that_ends_behind_its_header_is_no_fault() {
         }
         let done = || proxy.counts().outcomes.iter().map(|(_, count)| count).sum::<u64>() == 6;
         until("all have ended", done).await;
-        // Which one depends on how far it got.
+        // The reason depends on how far the session got.
         let fine = ["ok", "client_reset", "client_closed"].map(|reason| proxy.ended(reason));
         assert_eq!(fine.iter().sum::<u64>(), 6, "{:?}", proxy.counts().outcomes);
     }
 }
 
-/// A network that may not connect may not speak for others either; who is not among those who may
-/// is no matter, as long as the clients are.
+/// The deny list applies to both the load balancer and the client in its PROXY header. The allow
+/// list applies only to the client.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_allow_list_is_for_clients_and_a_deny_list_for_balancers_too() {
     let backend = Backend::greeting("!").await;
@@ -264,7 +264,7 @@ async fn an_allow_list_is_for_clients_and_a_deny_list_for_balancers_too() {
     }
 }
 
-/// A backend that hands on the header that each connection begins with, and then echoes.
+/// A backend that reports each connection's PROXY header to the test, and then echoes.
 async fn recording() -> (Backend, mpsc::UnboundedReceiver<Vec<u8>>) {
     let (sender, receiver) = mpsc::unbounded_channel();
     let backend = Backend::start(move |mut stream| {
@@ -278,7 +278,7 @@ async fn recording() -> (Backend, mpsc::UnboundedReceiver<Vec<u8>>) {
     (backend, receiver)
 }
 
-/// Whether `header` holds this value as a TLV of this kind.
+/// Returns whether `header` contains a TLV with this type and value.
 fn holds(header: &[u8], kind: u8, value: &[u8]) -> bool {
     let tlv = [&[kind, 0, value.len() as u8][..], value].concat();
     header.windows(tlv.len()).any(|part| part == tlv)

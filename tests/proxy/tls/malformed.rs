@@ -1,4 +1,4 @@
-//! Peers that break the rules, before, in and after the handshake.
+//! Peers that violate the TLS protocol before, during and after the handshake.
 
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -34,12 +34,12 @@ async fn what_is_no_hello_is_refused_and_counted_by_its_kind() {
         (b"\0", "not_tls", false),
         (&[23, 3, 3, 0, 1, 0], "not_tls", false),
         (&alerts, "not_tls", false),
-        // A hello that ends within itself.
+        // A truncated ClientHello.
         (&[22, 3, 1, 0, 6, 1, 0, 0, 2, 3, 3], "tls_failed", true),
-        // Another message in its place.
+        // A different message instead of the ClientHello.
         (&[22, 3, 1, 0, 4, 2, 0, 0, 0], "tls_failed", true),
         (&oversized, "tls_failed", true),
-        // rustls would send nothing about a message that cannot end.
+        // rustls itself sends no alert for a message that can never be completed.
         (&endless, "tls_failed", true),
         (&empty, "tls_failed", true),
     ];
@@ -48,7 +48,7 @@ async fn what_is_no_hello_is_refused_and_counted_by_its_kind() {
         let mut client = proxy.connect().await;
         let _ = client.write_all(said).await;
         let mut answer = Vec::new();
-        // What came after the refusal may have made it a reset.
+        // Data sent after the rejection may have caused a reset.
         let _ = client.read_to_end(&mut answer).await;
         let begins = &said[..said.len().min(9)];
         assert_eq!(fatal_alert(&answer).is_some(), alerted, "{begins:?}: {answer:?}");
@@ -101,7 +101,7 @@ async fn what_is_no_record_after_the_handshake_gets_an_alert_and_ends_the_connec
             (&text, Alert::DecodeError),
         ] {
             let mut client = connected(config, &proxy).await;
-            // The handshake is over for the other side as well.
+            // Wait until the server has also finished the handshake.
             client.read_u8().await.unwrap();
             client.write_all(b"good").await.unwrap();
             client.flush().await.unwrap();

@@ -1,4 +1,4 @@
-//! TLS on real sockets: ended here, begun towards backends, passed through.
+//! TLS on real sockets: termination, TLS to backends and passthrough.
 
 mod backends;
 mod bulk;
@@ -26,16 +26,16 @@ use crate::support::backend::Backend;
 use crate::support::proxy::{Proxy, plan};
 use crate::support::tls::{Authority, TLS12, TLS13, connect, originate, terminate, terminated};
 
-/// What every server here is called.
+/// The server name used by these tests.
 const NAME: &str = "web.example";
 
-/// A rule that terminates TLS by `tls`, before plain `backends`.
+/// A rule that terminates TLS with `tls` and forwards to plaintext `backends`.
 fn ending(tls: TerminatePlan, backends: &[&Backend]) -> RulePlan {
     let backends: Vec<_> = backends.iter().map(|backend| backend.address).collect();
     RulePlan { tls: Some(terminated(tls)), ..plan(&backends) }
 }
 
-/// Gives all backends of `plan` TLS by `originate`.
+/// Enables TLS to all backends of `plan`.
 fn towards(originate: OriginatePlan, plan: &mut RulePlan) {
     let originate = Arc::new(originate);
     for backend in &mut plan.pool.backends {
@@ -49,18 +49,19 @@ async fn with_tls_backends(mut plan: RulePlan, authority: &Authority) -> Proxy {
     Proxy::of(plan).await
 }
 
-/// A proxy that ends TLS as [`NAME`] before `backend`, and a client of either version.
+/// Starts a proxy that terminates TLS as [`NAME`] for `backend`. Also returns a client
+/// configuration for each TLS version.
 async fn before(backend: &Backend, authority: &Authority) -> (Proxy, [Arc<ClientConfig>; 2]) {
     let proxy = Proxy::of(ending(terminate(&[&authority.pair(&[NAME])]), &[backend])).await;
     (proxy, both(authority))
 }
 
-/// Clients of TLS 1.2 and of TLS 1.3.
+/// Client configurations for TLS 1.2 and TLS 1.3.
 fn both(authority: &Authority) -> [Arc<ClientConfig>; 2] {
     [TLS12, TLS13].map(|versions| Arc::new(authority.client(versions, None)))
 }
 
-/// A client through its handshake with `proxy`.
+/// Connects to `proxy` and completes the handshake.
 async fn connected(config: &Arc<ClientConfig>, proxy: &Proxy) -> TlsStream<TcpStream> {
     connect(config, proxy.address, NAME).await.unwrap()
 }
@@ -81,7 +82,7 @@ async fn read_header(stream: &mut TcpStream) -> Vec<u8> {
     header
 }
 
-/// The first flight of a client of `config` for the server `name`.
+/// The ClientHello that a client with `config` sends to the server `name`.
 fn hello(config: &Arc<ClientConfig>, name: &str) -> Vec<u8> {
     let name = ServerName::try_from(name.to_owned()).unwrap();
     let mut conn = ClientConnection::new(Arc::clone(config), name).unwrap();
@@ -90,7 +91,7 @@ fn hello(config: &Arc<ClientConfig>, name: &str) -> Vec<u8> {
     hello
 }
 
-/// Gives `conn` all that `came`.
+/// Feeds all received bytes to `conn`.
 fn take(conn: &mut ClientConnection, mut came: &[u8]) {
     while !came.is_empty() {
         conn.read_tls(&mut came).unwrap();

@@ -1,5 +1,5 @@
-//! Clients with certificates: which are accepted, how the others are refused, and which backends
-//! each may reach.
+//! Mutual TLS: which clients are accepted, how the others are rejected, and which backends each may
+//! reach.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,13 +20,13 @@ use crate::support::tls::{
     Authority, Pair, TLS12, TLS13, alert, connect, over, terminate, terminated,
 };
 
-/// TLS that takes clients of `authority`.
+/// TLS termination that accepts client certificates issued by `authority`.
 fn mutual(authority: &Authority, required: bool) -> TerminatePlan {
     let clients = Some(authority.clients(required));
     TerminatePlan { clients, ..terminate(&[&authority.pair(&[NAME])]) }
 }
 
-/// What a client that shows `pair` reads first: a backend's byte, or an alert.
+/// Connects with the certificate `pair` and returns the backend's first byte or a TLS alert.
 async fn first_word(
     proxy: &Proxy,
     authority: &Authority,
@@ -95,8 +95,8 @@ async fn bad_certificates_are_refused_each_by_its_alert_and_counted_by_its_reaso
     }
 }
 
-/// As OpenSSL has it: once there are lists, each link of a chain must be on none, of its own
-/// issuer.
+/// As in OpenSSL, once CRLs are configured, every certificate in the chain needs a CRL from its
+/// issuer and must not be listed in it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn revocation_is_checked_along_the_whole_chain_and_an_issuer_without_a_list_is_refused() {
     let root = Authority::new();
@@ -115,7 +115,7 @@ async fn revocation_is_checked_along_the_whole_chain_and_an_issuer_without_a_lis
             Some(vec![root.revoking(&[]), between.revoking(&[&client])]),
             Err(Some(Alert::CertificateRevoked)),
         ),
-        // Of several lists of one issuer the newest counts, wherever it stands.
+        // The newest CRL of an issuer applies, regardless of its position in the file.
         (
             Some(vec![
                 root.revoking(&[]),
@@ -145,12 +145,12 @@ async fn revocation_is_checked_along_the_whole_chain_and_an_issuer_without_a_lis
     }
 }
 
-/// The fault was: of two lists by one name the newer one counted for both keys, and whoever came
-/// from the other key was refused.
+/// Two CA keys with the same name each have their own CRL. Applying the newer CRL to both keys
+/// would reject the clients of the other key.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lists_of_an_authority_before_and_after_it_renewed_its_key_hold_for_its_own_clients() {
     let (old, new) = (Authority::named("renewed"), Authority::named("renewed"));
-    // Below both the same, for clients whose issuer was renewed as well.
+    // Intermediate CAs that also share a name, for clients whose issuer was renewed too.
     let (old_between, _) = old.under_named("renewed between");
     let (new_between, _) = old.under_named("renewed between");
     let (late_between, _) = new.under_named("renewed between");
@@ -174,8 +174,8 @@ async fn lists_of_an_authority_before_and_after_it_renewed_its_key_hold_for_its_
         }
     }
 
-    // Lists that do not name their key are told apart by the authorities, and of one key the newest
-    // counts here as well.
+    // CRLs without a key identifier are matched against the CA certificates. The newest CRL for
+    // each key still applies.
     let lists = [(0, list(0, 2024)), (1, list(1, 2023)), (0, old.revoked_in(2022, &[]))];
     let lists = lists.map(|(place, list)| issuers[place].without_key_id(&list));
     let mut tls = mutual(&old, true);
@@ -189,7 +189,7 @@ async fn lists_of_an_authority_before_and_after_it_renewed_its_key_hold_for_its_
         assert_eq!(word(revoked).await, Err(Some(Alert::CertificateRevoked)));
     }
 
-    // The list of a namesake is none.
+    // A CRL from another CA with the same name does not apply.
     let mut tls = mutual(&old, true);
     let plan = tls.clients.as_mut().unwrap();
     plan.ca = old.roots_with(&new);
@@ -252,7 +252,7 @@ async fn each_identity_reaches_the_backends_that_it_may_use_and_nobody_else_is_a
         seen.sort_unstable();
         assert_eq!(seen, b"12", "who may use both uses both");
         for pair in [Some(&barred), None] {
-            // They are sent away in order: an end, no alert.
+            // These clients get a clean close and no alert.
             assert_eq!(first_word(&proxy, &authority, versions, pair).await, Err(None));
         }
     }
@@ -309,7 +309,7 @@ async fn the_least_loaded_of_the_backends_that_are_allowed_is_chosen() {
     for _ in 0..3 {
         assert_eq!(open(&wide).await, b'2');
     }
-    // Two has three connections; three has none, and may not be used.
+    // Backend two has three connections. Backend three has none, but is not permitted.
     for _ in 0..3 {
         assert_eq!(open(&narrow).await, b'1');
     }
@@ -319,7 +319,7 @@ async fn the_least_loaded_of_the_backends_that_are_allowed_is_chosen() {
     assert_eq!(three.connections(), 0);
 }
 
-/// From an address of its own.
+/// Connects from the source address `ip`.
 async fn from(ip: &str, proxy: &Proxy) -> TcpStream {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind(format!("{ip}:0").parse().unwrap()).unwrap();

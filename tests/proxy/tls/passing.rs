@@ -1,4 +1,4 @@
-//! TLS that is passed through: where its hello leads, and that nothing of it is touched.
+//! TLS passthrough: routing by ClientHello, with all bytes forwarded unchanged.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,13 +15,13 @@ use crate::support::proxy::{Proxy, plan};
 use crate::support::tls::{self, Authority, TLS13, connect};
 use crate::support::{SOON, bytes};
 
-/// A rule that passes TLS through to `own`, and to others by name.
+/// A passthrough rule that routes by SNI and defaults to the `own` backends.
 fn passing(own: &[&Backend], routes: &[(&str, &Backend)]) -> RulePlan {
     let ways = routes.iter().map(|(name, backend)| (Some(*name), &[][..], *backend));
     passing_by(own, &ways.collect::<Vec<_>>())
 }
 
-/// As [`passing`], by name and by protocol.
+/// Like [`passing`], but routes by SNI and ALPN.
 fn passing_by(own: &[&Backend], routes: &[(Option<&str>, &[&str], &Backend)]) -> RulePlan {
     let backends = own.iter().chain(routes.iter().map(|(.., backend)| backend));
     let mut plan = plan(&backends.map(|backend| backend.address).collect::<Vec<_>>());
@@ -44,7 +44,7 @@ fn protocols(names: &[&str]) -> Vec<Vec<u8>> {
     names.iter().map(|name| name.as_bytes().to_vec()).collect()
 }
 
-/// A backend with TLS of its own that sends `word`.
+/// A TLS backend that sends `word`.
 async fn saying(authority: &Authority, word: u8) -> Backend {
     let pair = authority.pair(&["exact.example", "*.wild.example", "other.example"]);
     let mut config = authority.server(tls::TLS13, &pair);

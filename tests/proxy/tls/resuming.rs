@@ -1,4 +1,4 @@
-//! Sessions that go on: they do, and what has changed meanwhile holds for them as well.
+//! Session resumption. Configuration changes also apply to resumed sessions.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
@@ -22,13 +22,13 @@ use crate::support::backend::Backend;
 use crate::support::proxy::Proxy;
 use crate::support::tls::{Authority, Pair, TLS12, TLS13, connect, terminate};
 
-/// One visit: how its handshake went, and whether the backend answered. Without a kind it was
-/// refused in the handshake.
+/// Connects once and returns the handshake kind and whether the backend responded. The kind is
+/// `None` if the handshake was rejected.
 async fn visit(config: &Arc<ClientConfig>, proxy: &Proxy) -> (Option<HandshakeKind>, bool) {
     let Ok(mut client) = connect(config, proxy.address, NAME).await else { return (None, false) };
     let sent = client.write_all(b"x").await;
-    // A client of TLS 1.3 is through before the server has judged its certificate; one that is
-    // refused after its handshake gets an orderly end.
+    // A TLS 1.3 client finishes its handshake before the server validates its certificate. A client
+    // that is rejected after the handshake gets a clean close.
     let Ok(got) = client.read(&mut [0]).await else { return (None, false) };
     let answered = sent.is_ok() && got == 1;
     let kind = client.get_ref().1.handshake_kind();
@@ -72,7 +72,7 @@ async fn a_client_is_refused_when_the_certificate_of_its_session_was_revoked_or_
     let mut denied = ending(mutual(&authority, &server), &[&backend]);
     denied.authorization = Some(denying);
     for (later, reason, kind) in [
-        // It may have a new one, and is asked.
+        // The client may have a new certificate, so the server requests it again.
         (revoking, "tls_revoked_certificate", None),
         (denied, "not_authorized", Some(HandshakeKind::Resumed)),
     ] {
@@ -100,7 +100,7 @@ async fn a_client_is_refused_when_the_certificate_of_its_session_has_expired_mea
         assert!(visit(config, &proxy).await.1);
         assert_eq!(visit(config, &proxy).await, (Some(HandshakeKind::Resumed), true));
     }
-    // Its end is a moment and no state; it is good until that second is over.
+    // The certificate is valid through the whole second in which it expires.
     while SystemTime::now() < end + Duration::from_secs(1) {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
@@ -124,8 +124,8 @@ impl ResolvesClientCert for Renewable {
     }
 }
 
-/// Remembers sessions, and always guesses wrong which key exchange the server wants, so that it is
-/// asked for another in TLS 1.3.
+/// A session store that always predicts the wrong key exchange group, which forces a
+/// HelloRetryRequest in TLS 1.3.
 #[derive(Debug)]
 struct WrongGuesses(ClientSessionMemoryCache);
 
@@ -157,8 +157,7 @@ impl ClientSessionStore for WrongGuesses {
     }
 }
 
-/// The fault was: a client with a new certificate was refused for the old one in its session, as
-/// long as it kept that.
+/// A client with a renewed certificate must not be rejected for the old one in its cached session.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_shows_its_new_certificate_when_that_of_its_session_is_no_longer_good() {
     let (authority, backend) = (Authority::new(), Backend::echo().await);
@@ -195,8 +194,8 @@ async fn a_client_shows_its_new_certificate_when_that_of_its_session_is_no_longe
     }
 }
 
-/// A ticket holds the client's certificates. The fault was: with one that made the client's hello too
-/// large it was refused from its second connection on.
+/// A ticket contains the client's certificates. A large ticket must not make the next ClientHello
+/// exceed the size limit, which would reject the client on every later connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_with_large_certificates_comes_again() {
     let (authority, backend) = (Authority::new(), Backend::echo().await);
@@ -217,8 +216,8 @@ async fn a_client_with_large_certificates_comes_again() {
     }
 }
 
-/// The same for code that takes a stream of the runtime's. The fault was: the session was resumed, and its
-/// client refused afterwards, with a good certificate in its hand.
+/// The same check for the async stream API: it must not resume the session and then reject a client
+/// that has a valid certificate.
 #[tokio::test]
 async fn a_client_with_a_new_certificate_is_asked_for_it_by_the_runtimes_streams_as_well() {
     let authority = Authority::new();

@@ -1,4 +1,4 @@
-//! Which certificate, version and protocol a client gets, and in how many pieces it may say hello.
+//! Selection of certificate, TLS version and ALPN protocol, and fragmented handshakes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,8 +45,8 @@ async fn both_versions_speak_with_every_kind_of_key() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_is_shown_the_certificate_of_the_name_it_asks_for() {
     let (authority, backend) = (Authority::new(), Backend::echo().await);
-    // Each also holds all other names, so that the clients take whatever they are shown; the first
-    // is for all of its names.
+    // Each certificate also includes all other names, so that clients accept whichever is
+    // presented. The first certificate is used for all of its names.
     let names = ["exact.example", "*.wild.example", "first.example", "other.example"];
     let pair = || authority.pair(&names);
     let (first, exact, wild) = (pair(), pair(), pair());
@@ -71,7 +71,7 @@ async fn a_client_is_shown_the_certificate_of_the_name_it_asks_for() {
     assert_eq!(shown("a.wild.example").await, wild.chain[0]);
     assert_eq!(shown("other.example").await, first.chain[0]);
     assert_eq!(shown("first.example").await, first.chain[0]);
-    // Without a name.
+    // Without SNI.
     let mut config = authority.client(TLS13, None);
     config.enable_sni = false;
     let client = connect(&Arc::new(config), proxy.address, "exact.example").await.unwrap();
@@ -115,8 +115,8 @@ async fn a_rule_of_tls_1_3_refuses_1_2_by_an_alert() {
     assert!(backend.connections() <= 1);
 }
 
-/// Goes through a handshake with `stream`, each of its flights in pieces of `piece` bytes; `first`
-/// goes out with the last one.
+/// Performs a handshake on `stream`, sending each flight in pieces of `piece` bytes. `first` is
+/// sent with the last flight.
 async fn in_pieces(
     conn: &mut ClientConnection,
     stream: &mut TcpStream,
@@ -137,7 +137,8 @@ async fn in_pieces(
         }
         for piece in flight.chunks(piece) {
             stream.write_all(piece).await.unwrap();
-            // A moment, so that it is a segment of its own; nothing depends on it.
+            // Pause so that each piece is a separate TCP segment. Correctness does not depend on
+            // it.
             tokio::time::sleep(Duration::from_micros(100)).await;
         }
         if conn.is_handshaking() {

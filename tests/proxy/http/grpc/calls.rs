@@ -1,4 +1,4 @@
-//! Calls between a client and a server of `tonic`.
+//! gRPC calls between a `tonic` client and server.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::grpc_peers::{GrpcClient, Server, failure};
 use crate::support::backend::nobody;
 use crate::support::until;
 
-/// A rule before servers of gRPC.
+/// A rule for gRPC backends.
 pub(super) fn grpc_plan(backends: &[SocketAddr]) -> RulePlan {
     let mut plan = http_plan(backends);
     plan.pool.protocol = BackendProtocol::Http2;
@@ -47,7 +47,7 @@ async fn calls_of_all_kinds_pass_with_their_metadata() {
     assert_eq!(answers, vec![Bytes::from("x"); 100]);
 }
 
-/// Some proxies hold small messages back until there are enough of them.
+/// Some proxies delay small messages until a buffer fills.
 #[tokio::test]
 async fn messages_of_a_stream_come_one_by_one_both_ways() {
     let (server, _proxy, mut client) = pair().await;
@@ -122,7 +122,7 @@ async fn refusals_are_statuses_that_clients_understand() {
     assert_eq!((status.code(), status.message()), (Code::ResourceExhausted, "body_too_large"));
 }
 
-/// Its server would wait for the rest for ever.
+/// Otherwise the server would wait forever for the rest of the call.
 #[tokio::test]
 async fn a_stream_that_becomes_too_long_ends() {
     let server = Server::start().await;
@@ -150,7 +150,7 @@ async fn log_and_counts_have_the_status_of_a_call_wherever_it_stood() {
     for method in ["Fail", "FailLate", "Nothing"] {
         client.unary(method, Bytes::new()).await.unwrap_err();
     }
-    // The client ends it itself.
+    // The client ends this call itself.
     let mut request = Request::new(Bytes::new());
     request.set_timeout(Duration::from_millis(500));
     client.unary("Hang", request).await.unwrap_err();
@@ -164,7 +164,7 @@ async fn log_and_counts_have_the_status_of_a_call_wherever_it_stood() {
     let [ok, deadline, not_found, unimplemented] =
         [0, 4, 5, 12].map(|number| counts.by_grpc_status[number]);
     assert_eq!([ok, deadline, not_found, unimplemented], [1, 1, 2, 1]);
-    // As 504 and 501.
+    // The two errors count as 504 and 501.
     assert_eq!((counts.errors(), counts.by_class[1]), (2, 4));
     drop((client, proxy));
     let text = std::fs::read_to_string(dir.path().join("access.log")).unwrap();

@@ -1,4 +1,4 @@
-//! Calls of gRPC: between peers as others make them, and as text where it matters what is said.
+//! gRPC calls between third-party peers, and as raw text where the exact bytes matter.
 
 mod calls;
 mod text;

@@ -1,4 +1,4 @@
-//! What is said to clients and backends, as text.
+//! The exact gRPC headers and trailers sent to clients and backends.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ const SHORT: Duration = Duration::from_millis(100);
 const OK: &str = "HTTP/1.1 200 OK\r\nContent-Type: application/grpc\r\n\
                   Transfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\ngrpc-status: 0\r\n\r\n";
 
-/// A call with one message, and these fields.
+/// A call with one message and the given headers.
 fn call(fields: &str) -> String {
     format!(
         "POST /a.B/C HTTP/1.1\r\nHost: a\r\nContent-Type: application/grpc+proto\r\n{fields}\
@@ -20,7 +20,7 @@ fn call(fields: &str) -> String {
     )
 }
 
-/// An answer whose status stands in its head.
+/// A trailers-only response, which carries the gRPC status in its headers.
 fn refusal(status: GrpcStatus, fields: &str) -> String {
     let number = status.number();
     format!(
@@ -29,7 +29,7 @@ fn refusal(status: GrpcStatus, fields: &str) -> String {
     )
 }
 
-/// The answer to a call, with its trailers.
+/// Sends a call and returns the response, including trailers.
 async fn ask(client: &mut Client, call: &str) -> String {
     client.send(call).await;
     let head = client.head().await;
@@ -58,7 +58,7 @@ async fn a_refusal_is_a_status_of_grpc_and_the_connection_stays() {
     assert!(page.starts_with("HTTP/1.1 404 "), "{page}");
 }
 
-/// Two backends, of which the second one serves calls that the first one has refused so.
+/// Returns whether a call is retried on a second backend after the first responds with `answer`.
 async fn retried(answer: String, plan: RetryPlan) -> bool {
     let first = Backend::answering(move |_| answer.clone()).await;
     let second = Backend::answering(|request| {
@@ -83,7 +83,7 @@ async fn a_call_goes_to_another_backend_for_the_statuses_that_are_named() {
     assert!(!retried(refusal(GrpcStatus::Internal, ""), named()).await);
     assert!(retried(unavailable("grpc-retry-pushback-ms: 50\r\n"), named()).await);
     assert!(!retried(unavailable("grpc-retry-pushback-ms: -1\r\n"), named()).await);
-    // Its client has the head by then.
+    // The client has already received the headers when this status arrives.
     let late = OK.replace("grpc-status: 0", "grpc-status: 14");
     assert!(!retried(late, named()).await);
 }
@@ -134,7 +134,7 @@ async fn a_calls_own_deadline_ends_it_and_no_other_one_does() {
     assert!(began.elapsed() >= 5 * SHORT, "{:?}", began.elapsed());
     assert!(answer.contains("grpc-status: 4\r\ngrpc-message: grpc_timeout\r\n"), "{answer}");
 
-    // Without one, a backend that has all of the request must answer in time.
+    // Without `grpc-timeout`, the first-byte timeout applies once the request is complete.
     let mut client = Client::of(&proxy).await;
     let answer = ask(&mut client, &call("")).await;
     assert!(answer.contains("grpc-status: 4\r\ngrpc-message: first_byte_timeout"), "{answer}");

@@ -1,4 +1,4 @@
-//! What goes through whole: heads, bodies and trailers, both ways.
+//! Headers, bodies and trailers are forwarded intact in both directions.
 
 use super::*;
 
@@ -23,7 +23,7 @@ async fn a_request_and_its_answer_pass_with_their_trailers() {
     assert_eq!(client.until("\r\n\r\n").await, "2\r\nde\r\n0\r\nx-sum: 5\r\n\r\n");
 }
 
-/// A backend wakes once for it.
+/// A single write wakes the backend only once.
 #[tokio::test]
 async fn a_small_body_goes_out_with_its_head() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -31,7 +31,7 @@ async fn a_small_body_goes_out_with_its_head() {
     let mut client = Client::of(&proxy).await;
     client.send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nhello").await;
     let (mut backend, _) = listener.accept().await.unwrap();
-    // Settings, of which all are as they are without them.
+    // An empty SETTINGS frame, which keeps all defaults.
     backend.write_all(&[0, 0, 0, 4, 0, 0, 0, 0, 0]).await.unwrap();
     let mut read = Vec::new();
     while !read.ends_with(b"hello") {
@@ -67,7 +67,7 @@ async fn large_bodies_pass_both_ways_at_once() {
     assert!(content(&answer) == body, "it is not what was sent");
 }
 
-/// The content of an answer in chunks.
+/// Decodes the body of a chunked response.
 fn content(answer: &[u8]) -> Vec<u8> {
     let head = answer.windows(4).position(|end| end == b"\r\n\r\n").unwrap();
     let (mut rest, mut content) = (&answer[head + 4..], Vec::new());
@@ -123,7 +123,7 @@ async fn answers_come_with_the_framing_that_they_have() {
     }
 }
 
-/// Its client takes nothing: the others must not wait for it, nor its answer fill the memory.
+/// A client that does not read must neither block other clients nor cause unbounded buffering.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_clients_hold_up_nobody_and_no_memory() {
     const ENDLESS: usize = 1 << 30;
@@ -156,7 +156,7 @@ async fn slow_clients_hold_up_nobody_and_no_memory() {
         client.head().await;
         slow.push(client);
     }
-    // Until nothing moves any more; meanwhile the others are served.
+    // Wait until the transfers stall. Other clients must be served meanwhile.
     let (mut before, mut client) = (usize::MAX, Client::of(&proxy).await);
     while before != sent.load(Ordering::Relaxed) {
         before = sent.load(Ordering::Relaxed);
@@ -165,7 +165,7 @@ async fn slow_clients_hold_up_nobody_and_no_memory() {
             tokio::time::sleep(std::time::Duration::from_millis(5)).await;
         }
     }
-    // The windows of 20 streams, and what the kernel holds for 20 clients.
+    // The bound covers 20 stream windows and the kernel buffers of 20 clients.
     assert!(before < 20 * (8 << 20), "{before} bytes were taken for clients that take none");
 }
 

@@ -1,4 +1,4 @@
-//! How many connections there are, and what they carry.
+//! Connection pooling and multiplexing for HTTP/2 backends.
 
 use std::time::Duration;
 
@@ -42,7 +42,7 @@ async fn a_backend_gets_no_more_streams_on_a_connection_than_it_takes() {
         let answers = all_at_once(&proxy, 20, GET).await;
         assert!(answers.iter().all(|answer| answer.ends_with("hello")), "{answers:?}");
     }
-    // None was refused, and the connections of the first time have served the others.
+    // No request was rejected, and later rounds reused the connections of the first.
     assert_eq!(backend.requests(), 60);
     assert!((20..=40).contains(&backend.connections()), "{} connections", backend.connections());
 }
@@ -73,7 +73,7 @@ async fn a_backend_that_speaks_something_else_is_named_so() {
     assert!(text.contains("\"backend_http2_failed\""), "{text}");
 }
 
-/// By HTTP/1.1 it would be down for ever.
+/// An HTTP/1.1 health check would never pass on this backend.
 #[tokio::test]
 async fn a_check_speaks_as_requests_do() {
     let backend = H2Backend::echo().await;

@@ -1,4 +1,4 @@
-//! Connections that end while requests come.
+//! Backend connections that close while requests are arriving.
 
 use tidegate::http::retry::RetryPlan;
 
@@ -10,8 +10,8 @@ async fn hello(_: Request<RecvStream>, mut reply: SendResponse<Bytes>) {
     answer_with(&mut reply, "hello");
 }
 
-/// Requests that are under way to a backend when it says so are sent to another connection, also those
-/// that change something: it has looked at none of them.
+/// Requests in transit when the backend sends GOAWAY are retried on another connection. This
+/// includes non-idempotent requests, because the backend has not processed them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backend_that_ends_its_connections_under_load_loses_no_request() {
     let backend = H2Backend::ending(Builder::new(), hello, |connection, taken| {
@@ -68,7 +68,7 @@ async fn a_backend_that_refuses_everything_gets_an_end() {
     assert!(backend.requests() < 20, "{} requests", backend.requests());
 }
 
-/// It may have done what it was asked, so only what may be sent twice is.
+/// The backend may have processed the request, so only idempotent requests are retried.
 #[tokio::test]
 async fn a_connection_that_breaks_off_takes_only_what_cannot_be_repeated() {
     let broken = Arc::new(Notify::new());
@@ -96,7 +96,7 @@ async fn a_connection_that_breaks_off_takes_only_what_cannot_be_repeated() {
         let request = format!("{begun} / HTTP/1.1\r\nHost: a\r\nContent-Length: 4\r\n\r\nbody");
         broken.notify_waiters();
         let answer = client.ask(&request).await;
-        // It may have been seen in time that the connection was cut.
+        // The proxy may have detected the broken connection before sending the request.
         assert!(answer.contains("body") || !rest, "{begun}: {answer}");
         assert!(answer.starts_with("HTTP/1.1 200 ") || answer.starts_with("HTTP/1.1 502 "));
         assert!(client.ask(GET).await.starts_with("HTTP/1.1 200 "), "the next one is served");
@@ -126,7 +126,7 @@ async fn a_reload_finishes_what_is_under_way_and_leaves_no_connection() {
     until("it is asked", || open.load(Ordering::SeqCst) == 1).await;
     let before = proxy.snapshot.current();
     proxy.reload(h2_plan(&[new.address])).await;
-    // As a node does.
+    // Close the old pool, as a node does.
     before.rules[0].pool.close();
     assert!(Client::of(&proxy).await.ask(GET).await.ends_with("new"));
     gate.notify_one();
@@ -135,7 +135,7 @@ async fn a_reload_finishes_what_is_under_way_and_leaves_no_connection() {
     until("the connection to the old backend has ended", || old.live() == 0).await;
 }
 
-/// Servers take many resets for an attack.
+/// Servers treat frequent stream resets as an attack.
 #[tokio::test]
 async fn a_stream_whose_end_comes_late_is_not_reset() {
     let resets = Arc::new(AtomicUsize::new(0));
@@ -163,7 +163,7 @@ async fn a_stream_whose_end_comes_late_is_not_reset() {
     assert_eq!(resets.load(Ordering::SeqCst), 0);
 }
 
-/// As when a machine is cut off behind a balancer that still takes what comes.
+/// Simulates an unreachable host behind a load balancer that still accepts data.
 #[tokio::test]
 #[ignore = "takes 20 s of silence"]
 async fn a_backend_that_is_gone_without_a_word_is_noticed() {
@@ -196,12 +196,12 @@ async fn a_backend_that_is_gone_without_a_word_is_noticed() {
     assert!((15..30).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
 }
 
-/// The whole answer counts, whatever becomes of the rest of the request.
+/// A complete response is valid even if the rest of the request is not delivered.
 #[tokio::test]
 async fn an_answer_before_the_end_of_its_request_is_whole() {
     let backend = H2Backend::start(Builder::new(), |request, mut reply| async move {
         answer_with(&mut reply, "enough");
-        // Dropped with what is still to come: a RST_STREAM with NO_ERROR follows.
+        // Dropping the unfinished request sends RST_STREAM with NO_ERROR.
         drop(request);
     })
     .await;
@@ -214,7 +214,7 @@ async fn an_answer_before_the_end_of_its_request_is_whole() {
     }
 }
 
-/// One that refuses because it has too much to do must not get a multiple of it.
+/// Retries must not multiply the load on a backend that rejects streams because it is overloaded.
 #[tokio::test]
 async fn requests_that_a_backend_refuses_are_repeated_within_the_budget() {
     let retries = Some(Arc::new(RetryPlan::default()));
@@ -230,7 +230,8 @@ async fn requests_that_a_backend_refuses_are_repeated_within_the_budget() {
         for _ in 0..40 {
             assert!(client.ask(GET).await.starts_with("HTTP/1.1 502 "));
         }
-        // Thirty in ten seconds are free for all, and the test may take as long.
+        // The retry budget always allows 30 retries per 10 seconds, and the test may take that
+        // long.
         assert!((70..=110).contains(&backend.requests()), "{} requests", backend.requests());
     }
 }

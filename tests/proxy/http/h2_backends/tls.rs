@@ -1,4 +1,4 @@
-//! Backends behind TLS, which say in the handshake what they speak.
+//! TLS backends that negotiate the HTTP version with ALPN.
 
 use tidegate::net::tls::Trust;
 use tidegate::upstream::PoolPlan;
@@ -10,7 +10,7 @@ use crate::support::tls::{self, Authority, TLS13, originate};
 
 const NAME: &str = "backend.example";
 
-/// A backend that offers `protocols`, and speaks what was chosen of them.
+/// A backend that offers `protocols` and speaks the negotiated one.
 async fn choosing(authority: &Authority, protocols: &[&str]) -> backend::Backend {
     let mut config = authority.server(TLS13, &authority.pair(&[NAME]));
     config.alpn_protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();

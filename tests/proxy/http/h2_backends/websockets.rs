@@ -1,4 +1,4 @@
-//! WebSockets to backends of HTTP/2 (RFC 8441).
+//! WebSockets to HTTP/2 backends (RFC 8441).
 
 use super::*;
 
@@ -39,7 +39,7 @@ async fn a_backend_that_takes_none_is_not_asked() {
     let answer = Client::of(&proxy).await.ask(UPGRADE).await;
     assert!(answer.starts_with("HTTP/1.1 501 "), "{answer}");
     assert_eq!(backend.requests(), 0);
-    // Any other protocol is an offer that need not be taken.
+    // An upgrade to any other protocol may be ignored.
     let other = UPGRADE.replace("websocket", "other/1");
     let answer = Client::of(&proxy).await.ask(&other).await;
     assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");

@@ -1,4 +1,4 @@
-//! Which version TLS agrees on, and what holds where it is not HTTP/2.
+//! ALPN negotiation, and behavior when HTTP/2 is not selected.
 
 use tidegate::net::HeaderVersion;
 
@@ -44,7 +44,7 @@ async fn clients_speak_what_was_agreed_on() {
         let stream = over(&config, proxy.connect().await, "localhost").await.unwrap();
         let answer = Client(stream).ask("GET /a HTTP/1.1\r\nHost: a\r\n\r\n").await;
         assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
-        // Whoever agreed on nothing, or on something else, may not go over to it.
+        // A client that did not negotiate `h2` must not switch to HTTP/2.
         let stream = over(&config, proxy.connect().await, "localhost").await.unwrap();
         let answer = Client(stream).ask(PREFACE).await;
         assert!(answer.starts_with("HTTP/1.1 505 "), "{answer}");
@@ -65,7 +65,7 @@ async fn a_rule_without_http2_takes_none() {
     assert!(refused.is_err());
 }
 
-/// A backend that goes by the header would wait for frames.
+/// A backend that trusts the ALPN value in the PROXY header would wait for HTTP/2 frames.
 #[tokio::test]
 async fn a_proxy_header_names_what_the_backend_will_hear() {
     let (backend, authority) = (Played::new().await, Authority::new());
@@ -75,7 +75,7 @@ async fn a_proxy_header_names_what_the_backend_will_hear() {
     let config = client(&authority, &[b"h2"]);
     let stream = over(&config, proxy.connect().await, "localhost").await.unwrap();
     let mut client = H2Client::over(stream).await;
-    // Each request has a connection of its own, which begins with the header.
+    // Each request uses a separate connection, which starts with the PROXY header.
     for path in ["/a", "/b"] {
         let uri = format!("https://localhost{path}");
         let asking = client.get(&uri);

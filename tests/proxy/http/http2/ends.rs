@@ -1,4 +1,4 @@
-//! How connections end, and what becomes of their requests.
+//! HTTP/2 connection shutdown and its effect on requests.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ fn with_options(backend: SocketAddr, change: impl FnOnce(&mut HttpOptions)) -> R
     plan
 }
 
-/// Answers the ping between the two GOAWAYs, and returns the last stream that is served.
+/// Acknowledges the PING between the two GOAWAY frames and returns the last stream ID.
 async fn is_sent_away(client: &mut Frames) -> u32 {
     let last = |goaway: Frame| {
         assert_eq!(goaway.reason(), NO_ERROR);
@@ -29,7 +29,7 @@ async fn is_sent_away(client: &mut Frames) -> u32 {
 async fn a_connection_at_rest_ends_with_its_time() {
     let backend = Backend::echo().await;
     let keep_alive = |time| move |options: &mut HttpOptions| options.keep_alive = time;
-    // Zero: behind the first request.
+    // With zero, the connection closes after the first request.
     for time in [Duration::from_millis(50), Duration::ZERO] {
         let proxy = Proxy::of(with_options(backend.address, keep_alive(time))).await;
         let mut client = Frames::of(&proxy).await;
@@ -66,7 +66,7 @@ async fn a_reload_leaves_the_connection_and_leads_the_next_request_elsewhere() {
     assert_eq!(proxy.counts().connections, 1);
 }
 
-/// What it sends before it has heard of the end is served, and so is what is under way.
+/// Requests in flight are served, as are requests sent before the client receives the GOAWAY.
 #[tokio::test]
 async fn a_rule_that_is_gone_sends_its_clients_away() {
     let backend = Played::new().await;
@@ -84,7 +84,7 @@ async fn a_rule_that_is_gone_sends_its_clients_away() {
     client.send(&frame(PING, ACK, 0, &ping.content)).await;
     let goaway = client.until(&[GOAWAY]).await;
     assert_eq!(goaway.content[..4], 3_u32.to_be_bytes());
-    // This one it may send again, for nobody has looked at it.
+    // The client may safely retry this request, because it is not processed.
     client.ask(5, END_STREAM, &[]).await;
     for (upstream, text) in [(&mut second, "two"), (&mut first, "one")] {
         upstream.send(&ok(text)).await;
@@ -104,14 +104,14 @@ async fn a_client_that_reads_nothing_more_is_given_up() {
     plan.idle_timeout = Duration::from_millis(200);
     let proxy = Proxy::of(plan).await;
     let mut client = Frames::of(&proxy).await;
-    // No window keeps the answer back, only the socket.
+    // Maximize the window, so that only the socket applies backpressure.
     client.send(&frame(SETTINGS, 0, 0, &[0, 4, 0x7f, 0xff, 0xff, 0xff])).await;
     client.send(&frame(WINDOW_UPDATE, 0, 0, &0x7000_0000_u32.to_be_bytes())).await;
     client.ask(1, END_STREAM, &[]).await;
     proxy.has_ended("ok", 1).await;
 }
 
-/// What tells of a cut wakes the connection, and knows of no request on it.
+/// The cut notification wakes the connection task and does not identify individual requests.
 #[tokio::test]
 async fn a_request_hears_that_its_backend_was_cut() {
     let backend = Played::new().await;

@@ -1,9 +1,9 @@
-//! Frames that bring nothing: too many end the connection, and those that belong to requests do not.
+//! A flood of useless frames closes the connection. Frames that belong to requests do not.
 
 use super::frames::*;
 use super::*;
 
-/// Sends `round` again and again until the connection is ended, and returns the reason.
+/// Sends `round` repeatedly until the proxy closes the connection, and returns the error code.
 async fn flood(proxy: &Proxy, mut round: impl FnMut(u32) -> Vec<u8> + Send + 'static) -> u32 {
     let Frames(stream) = Frames::of(proxy).await;
     let (read, mut write) = stream.into_split();
@@ -51,7 +51,7 @@ async fn floods_end_the_connection_and_are_counted() {
     let backend = Backend::echo().await;
     let proxy = Proxy::of(http_plan(&[backend.address])).await;
     let mut counted = 0;
-    // The first of a kind opens the stream that the others are about.
+    // The first round opens the stream that later frames refer to.
     let first = |number: u32| if number == 0 { request(0, END_HEADERS) } else { Vec::new() };
     type Round = Box<dyn FnMut(u32) -> Vec<u8> + Send>;
     let rounds: [(&str, Round); 11] = [
@@ -86,7 +86,8 @@ async fn floods_end_the_connection_and_are_counted() {
         (
             "a bomb of fields",
             Box::new(move |n| {
-                // One field for the table, and then one byte for each time that it counts.
+                // Add one field to the HPACK dynamic table. Each later reference costs only one
+                // byte.
                 let field = [&[0x40, 1, b'x', 127, 129, 30][..], &[b'y'; 4096 - 128]].concat();
                 let bomb = if n == 0 { field } else { Vec::new() };
                 let block = [block(&GET), bomb, vec![0x80 | 62; 12_000]].concat();
@@ -113,7 +114,7 @@ async fn a_client_may_send_what_its_answers_call_for() {
         let data = client.until(&[DATA, GOAWAY, RST_STREAM]).await;
         assert_eq!(data.kind, DATA, "{data:?} behind {updates} updates");
         left -= data.content.len();
-        // Both windows by each frame, and a ping.
+        // Update both windows and send a PING for every frame.
         let length = (data.content.len() as u32).to_be_bytes();
         if length != [0; 4] {
             client.send(&frame(WINDOW_UPDATE, 0, 0, &length)).await;
@@ -123,7 +124,7 @@ async fn a_client_may_send_what_its_answers_call_for() {
         client.send(&frame(PING, 0, 0, &[0; 8])).await;
     }
     assert!(updates > 1000, "{updates} are no test");
-    // A page that is left takes back all that it has asked for.
+    // A browser that leaves a page cancels all of its requests.
     for page in 0..2 {
         for number in 0..200 {
             client.ask(3 + 2 * (200 * page + number), END_STREAM, &[]).await;

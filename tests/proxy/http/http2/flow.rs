@@ -1,4 +1,4 @@
-//! Streams that share a connection, and what one may take of it from the others.
+//! Flow control and fairness between streams on one connection.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -6,10 +6,10 @@ use std::time::Duration;
 use super::frames::*;
 use super::*;
 
-/// As long as nothing moves for this, nothing will.
+/// A transfer with no progress for this long is considered stalled.
 const STUCK: Duration = Duration::from_millis(50);
 
-/// Sends what the windows have room for, until they are full.
+/// Sends data until the flow-control windows are exhausted.
 async fn fill(body: &mut SendStream<Bytes>) -> usize {
     let mut sent = 0;
     loop {
@@ -53,7 +53,7 @@ async fn answers_on_many_streams_come_side_by_side() {
     let backend = Backend::answering(move |_| ok(&body)).await;
     let proxy = Proxy::of(http_plan(&[backend.address])).await;
     let mut client = Frames::of(&proxy).await;
-    // Windows without a bound.
+    // Maximize the flow-control windows.
     client.send(&frame(SETTINGS, 0, 0, &[0, 4, 0x7f, 0xff, 0xff, 0xff])).await;
     client.send(&frame(WINDOW_UPDATE, 0, 0, &0x7000_0000_u32.to_be_bytes())).await;
     for number in 0..STREAMS {
@@ -71,7 +71,7 @@ async fn answers_on_many_streams_come_side_by_side() {
         }
     }
     assert!(got.values().all(|length| *length == LENGTH));
-    // One after the other, half of the bytes would have come by then.
+    // If streams were served sequentially, half of the bytes would have arrived by then.
     let share = when_half_had_ended.unwrap() as f64 / (LENGTH * STREAMS as usize) as f64;
     assert!(share > 0.6, "{share}");
 }
@@ -81,7 +81,7 @@ async fn an_answer_comes_through_the_smallest_window() {
     let backend = Backend::answering(|_| ok("hello")).await;
     let proxy = Proxy::of(http_plan(&[backend.address])).await;
     let mut client = Frames::of(&proxy).await;
-    // It holds one byte.
+    // Set the stream window to one byte.
     client.send(&frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 1])).await;
     client.ask(1, END_STREAM, &[]).await;
     let mut body = Vec::<u8>::new();
@@ -147,7 +147,7 @@ async fn requests_beyond_those_at_once_may_be_sent_again() {
     assert_eq!(client.answer().await.1, b"one");
 }
 
-/// Some clients that are still sending read nothing of what came before a reset.
+/// Some clients discard a response if the stream is reset while they are still sending.
 #[tokio::test]
 async fn a_client_that_is_answered_while_it_sends_has_time_to_read() {
     let mut plan = http_plan(&[]);

@@ -1,4 +1,4 @@
-//! A client of HTTP/2 that writes its frames itself.
+//! An HTTP/2 client that writes raw frames.
 
 use super::*;
 
@@ -21,7 +21,7 @@ pub(super) const PROTOCOL_ERROR: u32 = 1;
 pub(super) const REFUSED_STREAM: u32 = 7;
 pub(super) const ENHANCE_YOUR_CALM: u32 = 11;
 
-/// A frame as it came.
+/// A received frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Frame {
     pub(super) kind: u8,
@@ -31,14 +31,14 @@ pub(super) struct Frame {
 }
 
 impl Frame {
-    /// The number at its end: why a stream or a connection was ended.
+    /// The error code at the end of a RST_STREAM or GOAWAY frame.
     pub(super) fn reason(&self) -> u32 {
         let at = if self.kind == GOAWAY { 4 } else { 0 };
         u32::from_be_bytes(self.content[at..at + 4].try_into().unwrap())
     }
 }
 
-/// A frame as it is sent.
+/// Encodes a frame.
 pub(super) fn frame(kind: u8, flags: u8, stream: u32, content: &[u8]) -> Vec<u8> {
     let mut frame = (content.len() as u32).to_be_bytes()[1..].to_vec();
     frame.extend([kind, flags]);
@@ -47,7 +47,7 @@ pub(super) fn frame(kind: u8, flags: u8, stream: u32, content: &[u8]) -> Vec<u8>
     frame
 }
 
-/// Fields as they are, without a table and without compression.
+/// Encodes header fields as HPACK literals, without indexing or Huffman coding.
 pub(super) fn block(fields: &[(&str, &str)]) -> Vec<u8> {
     let mut block = Vec::new();
     for (name, value) in fields {
@@ -74,11 +74,11 @@ pub(super) fn block(fields: &[(&str, &str)]) -> Vec<u8> {
 pub(super) const GET: [(&str, &str); 4] =
     [(":method", "GET"), (":scheme", "http"), (":authority", "a"), (":path", "/")];
 
-/// The connection of such a client.
+/// A raw HTTP/2 client connection.
 pub(super) struct Frames(pub(super) TcpStream);
 
 impl Frames {
-    /// Has sent the preface and its settings.
+    /// Connects and sends the preface and SETTINGS.
     pub(super) async fn of(proxy: &Proxy) -> Frames {
         let mut frames = Frames(proxy.connect().await);
         let settings = frame(SETTINGS, 0, 0, &[]);
@@ -90,13 +90,13 @@ impl Frames {
         self.0.write_all(bytes).await.unwrap();
     }
 
-    /// A request whose head has these fields behind those of [`GET`].
+    /// Sends a request with the fields of [`GET`], followed by `fields`.
     pub(super) async fn ask(&mut self, stream: u32, flags: u8, fields: &[(&str, &str)]) {
         let block = block(&[&GET, fields].concat());
         self.send(&frame(HEADERS, flags | END_HEADERS, stream, &block)).await;
     }
 
-    /// The next frame; `None`: the end.
+    /// Returns the next frame, or `None` if the connection closed.
     pub(super) async fn next(&mut self) -> Option<Frame> {
         let read = async {
             let mut head = [0; 9];
@@ -110,7 +110,7 @@ impl Frames {
         timeout(SOON, read).await.expect("no frame in time")
     }
 
-    /// The next frame of this type, of those that it may be.
+    /// Returns the next frame whose type is in `kinds`.
     pub(super) async fn until(&mut self, kinds: &[u8]) -> Frame {
         loop {
             let next =
@@ -121,7 +121,7 @@ impl Frames {
         }
     }
 
-    /// The head and the body of the next answer, whose fields stay compressed.
+    /// Returns the HEADERS frame (not decoded) and the body of the next response.
     pub(super) async fn answer(&mut self) -> (Frame, Vec<u8>) {
         let head = self.until(&[HEADERS]).await;
         let (mut body, mut ended) = (Vec::new(), head.flags & END_STREAM != 0);
@@ -135,7 +135,7 @@ impl Frames {
     }
 }
 
-/// The status that the fields of an answer begin with, also compressed (RFC 7541).
+/// Decodes the status at the start of an HPACK header block (RFC 7541).
 pub(super) fn status(block: &[u8]) -> u16 {
     let known = [200, 204, 206, 304, 400, 404, 500];
     if block[0] & 0x80 != 0 {
@@ -149,7 +149,7 @@ pub(super) fn status(block: &[u8]) -> u16 {
     let mut bits =
         text.iter().flat_map(|byte| (0..8).rev().map(move |at| u16::from(byte >> at & 1)));
     let mut next = |count| (0..count).fold(0, |all, _| all << 1 | bits.next().unwrap());
-    // Digits up to 2 have five bits, and the others one more.
+    // The Huffman codes for digits 0 to 2 have five bits. The other digits have six.
     (0..3).fold(0, |status, _| {
         let digit = match next(5) {
             short @ ..=2 => short,

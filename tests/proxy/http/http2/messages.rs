@@ -1,4 +1,4 @@
-//! What RFC 9113 demands of requests and answers (sections 8.1 to 8.5).
+//! RFC 9113 requirements for requests and responses (sections 8.1 to 8.5).
 
 use tidegate::proxy::AccessLogFormat;
 
@@ -7,8 +7,7 @@ use super::frames::*;
 use super::*;
 use crate::support::until;
 
-/// What becomes of a request whose head is these fields, and whose body this: the status of its
-/// answer, or the reason for which its stream was reset.
+/// Sends a request and returns the response status, or the error code if the stream is reset.
 async fn sent(proxy: &Proxy, fields: &[(&str, &str)], body: Option<&str>) -> Result<u16, u32> {
     let mut client = Frames::of(proxy).await;
     let ended = if body.is_none() { END_STREAM } else { 0 };
@@ -32,13 +31,13 @@ async fn requests_that_break_the_rules_reach_no_backend() {
     let with = |more: &[(&'static str, &'static str)]| [&GET, more].concat();
     let mut wrong = Vec::new();
     for (expected, fields, body) in [
-        // Whom it is for.
+        // Host and `:authority`.
         (Ok(400), with(&[("host", "b")]), None),
         (Ok(400), with(&[("host", "a"), ("host", "a")]), None),
         (Ok(400), vec![method, scheme, (":authority", "u@a"), path], None),
         (Ok(400), vec![method, scheme, path], None),
         (Ok(400), vec![method, (":scheme", "ftp"), authority, path], None),
-        // Pseudo fields.
+        // Pseudo-headers.
         (Err(PROTOCOL_ERROR), vec![scheme, authority, path], None),
         (Err(PROTOCOL_ERROR), vec![method, authority, path], None),
         (Err(PROTOCOL_ERROR), vec![method, scheme, authority], None),
@@ -66,7 +65,7 @@ async fn requests_that_break_the_rules_reach_no_backend() {
         (Ok(400), vec![method, scheme, authority, (":path", "/%00")], None),
         (Err(PROTOCOL_ERROR), vec![method, scheme, authority, (":path", "/a b")], None),
         (Err(PROTOCOL_ERROR), vec![method, scheme, authority, (":path", "a")], None),
-        // A length that is not that of the body.
+        // A `content-length` that does not match the body.
         (Err(PROTOCOL_ERROR), with(&[("content-length", "5")]), None),
         (Err(PROTOCOL_ERROR), with(&[("content-length", "0")]), Some("hello")),
         (Err(PROTOCOL_ERROR), with(&[("content-length", "4")]), Some("hello")),
@@ -87,7 +86,7 @@ async fn requests_that_break_the_rules_reach_no_backend() {
     assert_eq!(backend.connections(), 0);
 }
 
-/// Also one that the library shows to nobody.
+/// This includes requests that `h2` rejects without passing them to the proxy.
 #[tokio::test]
 async fn a_refused_request_has_its_line_in_the_log() {
     let long = "y".repeat(3000);
@@ -154,7 +153,7 @@ async fn what_a_client_may_write_passes_as_by_other_versions() {
         ("http://a/%2f%C3%A4?b=c%20d", &[], "GET /%2f%C3%A4?b=c%20d HTTP/1.1\r\n"),
         ("http://a/", &[("cookie", "a=1"), ("x", "y"), ("cookie", "b=2")], "cookie: a=1; b=2\r\n"),
         ("http://a/", &[("te", "trailers")], "Host: a\r\n"),
-        // Nobody sees what stands behind it, and so nobody can take it for a path.
+        // The fragment is dropped, so a backend cannot mistake it for part of the path.
         ("http://a/b#c", &[], "GET /b HTTP/1.1\r\n"),
     ] {
         let mut request = Request::get(uri);
@@ -178,7 +177,7 @@ async fn bodies_go_with_their_length_or_in_chunks_and_with_their_trailers() {
     body.send_data("hello".into(), true).unwrap();
     let text = whole(answer).await.unwrap().body;
     assert!(text.contains("Content-Length: 5\r\n") && text.ends_with("\r\n\r\nhello"), "{text}");
-    // None is none, and an empty one has no chunks to send.
+    // A request without a body is not sent with chunked encoding.
     let answer = client.ask(post().body(()).unwrap()).await.unwrap();
     assert!(!answer.body.contains("chunked"), "{}", answer.body);
 }
@@ -218,8 +217,8 @@ async fn trailers_may_have_no_pseudo_fields() {
     assert!(!got.contains("/b"), "{got}");
 }
 
-/// An answer's text, and what a client gets of it: its status, whether it has a length, its body, and
-/// whether that came to its end.
+/// Each case gives a backend response and what the client sees: the status, the content length, and
+/// the body if it is complete.
 #[tokio::test]
 async fn answers_end_as_they_ended_at_the_backend() {
     let (backend, authority) = (Played::new().await, Authority::new());
@@ -254,7 +253,7 @@ async fn answers_end_as_they_ended_at_the_backend() {
             None,
             Ok("hello"),
         ),
-        // Cut off.
+        // Truncated responses.
         ("GET", "200 OK\r\nContent-Length: 9\r\n\r\nhello", 200, Some("9"), Err(())),
         ("GET", "200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n", 200, None, Err(())),
         ("GET", "200 OK\r\nTransfer-Encoding: chunked\r\n\r\n9\r\nhello", 200, None, Err(())),
@@ -306,7 +305,7 @@ async fn hints_and_the_leave_to_send_a_body_come_before_the_answer() {
     assert_eq!(whole(answer).await.unwrap().body, "done");
 }
 
-/// The client learns that nobody wants the rest, and that the answer is whole all the same.
+/// The client learns that the rest of the request is not needed and that the response is complete.
 #[tokio::test]
 async fn an_answer_may_come_before_the_request_has_ended() {
     let backend = Played::new().await;
@@ -321,7 +320,7 @@ async fn an_answer_may_come_before_the_request_has_ended() {
         .await;
     assert_eq!(client.answer().await.1, b"no");
     assert_eq!(client.until(&[RST_STREAM]).await.reason(), NO_ERROR);
-    // What was on its way meanwhile does no harm.
+    // Data that was already in transit is harmless.
     client.send(&frame(DATA, 0, 1, b"more")).await;
     client.ask(3, END_STREAM, &[]).await;
     let mut upstream = backend.accept().await;
@@ -330,7 +329,8 @@ async fn an_answer_may_come_before_the_request_has_ended() {
     assert_eq!(client.answer().await.1, b"next");
 }
 
-/// Some clients end every request by a frame of its own, and some backends take no GET with a body.
+/// Some clients end every request with an empty DATA frame, and some backends reject a GET with a
+/// body.
 #[tokio::test]
 async fn a_body_without_bytes_is_none() {
     let backend = Backend::echo().await;
@@ -345,7 +345,7 @@ async fn a_body_without_bytes_is_none() {
     }
 }
 
-/// Events are for now, and so is the head of an answer without any.
+/// Events must be forwarded immediately, as must the headers of a response with no events yet.
 #[tokio::test]
 async fn what_a_backend_has_sent_goes_on_at_once() {
     let backend = Played::new().await;

@@ -1,5 +1,4 @@
-//! Clients that speak HTTP/2: as the `h2` library does, and by frames of their own where they are to
-//! do what it never would.
+//! HTTP/2 clients. Tests use the `h2` library, or raw frames for behavior that it cannot produce.
 
 use bytes::Bytes;
 use h2::client::{ResponseFuture, SendRequest};
@@ -19,15 +18,15 @@ mod frames;
 mod messages;
 mod websocket;
 
-/// What rules offer by default.
+/// The default ALPN protocols of a rule.
 const BOTH: [&[u8]; 3] = [b"h2", b"http/1.1", b"http/1.0"];
 
-/// A connection of the library's.
+/// A client connection that uses the `h2` library.
 pub(super) struct H2Client {
     requests: SendRequest<Bytes>,
 }
 
-/// An answer that has ended.
+/// A complete response.
 pub(super) struct Answer {
     pub(super) head: Response<()>,
     pub(super) body: String,
@@ -45,7 +44,7 @@ impl H2Client {
         H2Client::over(proxy.connect().await).await
     }
 
-    /// Begins `request`; its body is sent by what comes back.
+    /// Starts `request`. The caller sends the body on the returned stream.
     pub(super) async fn begin(
         &mut self,
         request: Request<()>,
@@ -65,7 +64,7 @@ impl H2Client {
     }
 }
 
-/// Reads an answer to its end.
+/// Reads a complete response.
 async fn whole(answer: ResponseFuture) -> Result<Answer, h2::Error> {
     let answer = timeout(SOON, answer).await.expect("no answer in time")?;
     let (head, mut body) = answer.into_parts();

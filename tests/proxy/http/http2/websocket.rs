@@ -1,4 +1,4 @@
-//! WebSockets on a stream (RFC 8441), before backends that know them by HTTP/1.1.
+//! WebSockets over HTTP/2 (RFC 8441), proxied to HTTP/1.1 backends.
 
 use h2::ext::Protocol;
 use tidegate::http::websocket;
@@ -10,7 +10,7 @@ fn connect(protocol: &'static str) -> Request<()> {
     request.extension(Protocol::from_static(protocol)).body(()).unwrap()
 }
 
-/// A client that knows that it may ask for one.
+/// A client that has learned that extended CONNECT is enabled.
 async fn client(proxy: &Proxy) -> H2Client {
     let client = H2Client::of(proxy).await;
     let known = async {
@@ -22,7 +22,7 @@ async fn client(proxy: &Proxy) -> H2Client {
     client
 }
 
-/// What a backend sends that takes the offer in `head`.
+/// The backend response that accepts the upgrade request in `head`.
 fn switch(head: &str) -> String {
     let key = head.split("Sec-WebSocket-Key: ").nth(1).and_then(|rest| rest.lines().next());
     let accept = websocket::accept(key.expect("a key").as_bytes());
@@ -55,14 +55,14 @@ async fn bytes_go_both_ways_until_both_sides_have_ended() {
     upstream.until("one").await;
     upstream.send("two").await;
     assert_eq!(down.data().await.unwrap().unwrap(), "two");
-    // Each half ends by itself.
+    // Each direction closes independently.
     up.send_data("end".into(), true).unwrap();
     assert_eq!(upstream.rest().await, "end");
     upstream.send("last").await;
     drop(upstream);
     let rest = timeout(SOON, read_body(&mut down)).await.expect("no end in time");
     assert_eq!(rest.unwrap().0, "last");
-    // The connection serves on.
+    // The connection stays usable.
     let (next, _) = client.begin(Request::get("http://a/").body(()).unwrap()).await;
     let mut upstream = backend.accept().await;
     upstream.head().await;
