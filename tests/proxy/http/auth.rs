@@ -72,7 +72,7 @@ async fn only_who_knows_the_password_reaches_a_backend() {
         assert!(answer.contains(asked), "{answer}");
     }
     assert_eq!(backend.connections(), 0);
-    // Repeated requests on the same connection skip the password check.
+    // Log in on the same connection. The second request skips the password check.
     for _ in 0..2 {
         let answer = client.ask(&get("/", RIGHT)).await;
         assert!(answer.contains(RIGHT), "the backend may want it as well: {answer}");

@@ -350,7 +350,7 @@ async fn a_route_that_edits_the_coding_of_its_backends_leaves_ours_alone() {
     let name = "Content-Encoding".to_owned();
     for (edits, coded) in [
         (HeaderEdits { remove: vec![name.clone()], ..Default::default() }, true),
-        // The edit hides the backend's own content encoding.
+        // The route declares the encoding on the backend's behalf, so the proxy does not compress.
         (HeaderEdits { set: vec![(name, "identity".to_owned())], ..Default::default() }, false),
     ] {
         let mut plan = compressing(&[backend.address]);

@@ -71,7 +71,8 @@ async fn answers_on_many_streams_come_side_by_side() {
         }
     }
     assert!(got.values().all(|length| *length == LENGTH));
-    // If streams were served sequentially, half of the bytes would have arrived by then.
+    // If streams were served sequentially, only half of the bytes would have arrived when half of
+    // the streams had ended.
     let share = when_half_had_ended.unwrap() as f64 / (LENGTH * STREAMS as usize) as f64;
     assert!(share > 0.6, "{share}");
 }
