@@ -1,4 +1,4 @@
-//! The combined access log, read by a tool that reads those of Apache and nginx.
+//! The combined access log, parsed by a tool for Apache and nginx logs.
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -38,7 +38,7 @@ rules:
     let curl = |arguments: &[&str]| {
         run(Command::new("curl").args(["--silent", "--max-time", "10"]).args(arguments), PATIENCE)
     };
-    // It gives a file up whose first ten lines it cannot read.
+    // The tool rejects a file if it cannot parse the first ten lines.
     for _ in 0..12 {
         curl(&[&format!("http://{tcp}/session")]);
     }

@@ -1,4 +1,4 @@
-//! Programs that others wrote, through a node.
+//! Third-party clients and servers, proxied through a node.
 
 use std::io::Write;
 use std::net::SocketAddr;
@@ -11,7 +11,7 @@ use crate::harness::node::{Node, SOON};
 use crate::harness::server::{Server, loopback};
 use crate::harness::{Need, report, run, try_run, turn, until};
 
-/// A node with one rule, and where it listens.
+/// Starts a node with one rule, and returns it with the rule's address.
 fn in_front_of(backend: SocketAddr) -> (Node, SocketAddr) {
     let web = loopback();
     let body = format!("rules: [{{ name: web, listen: \"{web}\", backends: [\"{backend}\"] }}]\n");
@@ -89,7 +89,7 @@ fn curl_gets_and_sends_whole_bodies() {
 fn iperf3_moves_bulk_both_ways() {
     let Some(_turn) = turn(&[Need::Tool("iperf3", "iperf3")]) else { return };
     let list = |text: &str| text.split(' ').map(str::to_owned).collect::<Vec<_>>();
-    // It logs every probe of its port as a fault; its own affair.
+    // The server logs every probe of its port as an error, which is harmless.
     let server = Server::start("iperf3", |port| {
         list(&format!("-s -B 127.0.0.1 -p {port} --logfile /dev/null"))
     });
@@ -102,7 +102,7 @@ fn iperf3_moves_bulk_both_ways() {
     let _node = Node::start(Host::here(), "n", &body);
     for direction in ["", " -R", " -P 4"] {
         let options = format!("-c 127.0.0.1 -p {} -t 2 -J{direction}", web.port());
-        // Its server takes one client at a time and is busy for a moment after the one before.
+        // The iperf3 server takes one client at a time, and stays busy briefly after each one.
         let mut client = Command::new("iperf3");
         client.args(list(&options));
         let (output, _) = until("iperf3 is served", Duration::from_secs(40), || {
@@ -126,7 +126,7 @@ fn promtool_finds_nothing_wrong_with_the_metrics() {
     let (_, metrics) = node.get("/metrics").expect("metrics");
     let mut file = tempfile::NamedTempFile::new().unwrap();
     file.write_all(metrics.as_bytes()).unwrap();
-    // It reads standard input only; its findings are on either output and in its exit code.
+    // promtool reads only stdin, and reports findings on stdout, on stderr and in its exit code.
     let check = format!("promtool check metrics < {} 2>&1", file.path().display());
     let told = run(Command::new("sh").args(["-c", &check]), Duration::from_secs(30));
     assert_eq!(told.trim(), "", "promtool:\n{told}");

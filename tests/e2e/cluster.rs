@@ -1,4 +1,4 @@
-//! Three nodes and their clients, while a node is killed, frozen, and a backend stopped.
+//! Three nodes under client load while a node is killed or frozen, or a backend stops.
 
 use std::time::{Duration, Instant};
 
@@ -6,9 +6,9 @@ use crate::harness::node::{Node, SOON};
 use crate::harness::trio::Trio;
 use crate::harness::{Need, report, turn, until};
 
-/// Promise: a killed node is shown as failed by all others within this, in the median.
+/// Maximum median time until all other nodes report a killed node as failed.
 const DETECTED: Duration = Duration::from_secs(3);
-/// Promise: a restarted node is a member again, in everybody's eyes, within this.
+/// Maximum time until all nodes see a restarted node as a member again.
 const REJOINED: Duration = Duration::from_secs(2);
 
 #[test]
@@ -25,7 +25,7 @@ fn a_killed_node_is_noticed_and_rejoins_and_clients_of_the_others_see_nothing() 
         detected.push(until("n1 and n2 see n3 failed", SOON, || noticed().then_some(())).1);
         trio.nodes[2].relaunch();
         rejoined.push(trio.wait_whole(SOON));
-        // Each round begins with a cluster at rest.
+        // Each round starts with a stable cluster.
         trio.nodes[2].wait_ready();
     }
     let records = load.stop();
@@ -65,7 +65,7 @@ fn a_short_freeze_costs_nobody_membership() {
     trio.nodes[2].signal(libc::SIGSTOP);
     std::thread::sleep(Duration::from_millis(400));
     trio.nodes[2].signal(libc::SIGCONT);
-    // Shorter than any suspicion lasts: for longer than that nobody may call it failed.
+    // The freeze is shorter than the suspicion timeout, so no node may declare a failure afterward.
     let calm = Instant::now() + Duration::from_secs(3);
     while Instant::now() < calm {
         for node in &trio.nodes[..2] {
@@ -82,7 +82,7 @@ fn a_stopped_backend_gets_no_connection_after_its_check_time() {
     let Some(_turn) = turn(&[]) else { return };
     let mut trio = Trio::start(&[]);
     let gone = trio.backends[1].address().to_string();
-    // Interval 500 ms, twice, and a timeout of 300 ms.
+    // Two 500 ms intervals plus a 300 ms timeout.
     let check_time = Duration::from_millis(1300);
     let slack = Duration::from_millis(300);
 
@@ -97,7 +97,7 @@ fn a_stopped_backend_gets_no_connection_after_its_check_time() {
         let down = |node: &Node| state(node, &gone) != "up";
         trio.nodes.iter().all(down).then_some(())
     });
-    // Nobody sends to it any more: nobody counts a failed connect.
+    // No node sends traffic to the backend any more, so none counts a failed connect.
     let tries =
         || trio.nodes.iter().map(|node| number(node, &gone, "connect_failures")).sum::<u64>();
     let before = tries();
@@ -118,7 +118,7 @@ fn a_stopped_backend_gets_no_connection_after_its_check_time() {
         failures.len(),
         records.len()
     ));
-    // A refused connect is tried elsewhere; only what it was answering when it died can be lost.
+    // A refused connection is retried on another backend, so only requests in flight can fail.
     let in_flight = 12;
     assert!(failures.len() <= in_flight, "{} failed:\n{}", failures.len(), failures.join("\n"));
     let again = records
@@ -147,7 +147,7 @@ fn a_backend_that_says_it_is_unwell_is_left_alone_by_all() {
         };
         trio.nodes.iter().all(agreed).then_some(())
     });
-    // Requests that were on their way when the last node turned away from it.
+    // Wait for requests that were in flight when the last node stopped using the backend.
     std::thread::sleep(Duration::from_millis(100));
     let since = Instant::now();
     std::thread::sleep(Duration::from_secs(1));

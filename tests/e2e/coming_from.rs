@@ -1,4 +1,5 @@
-//! What docs/migrating.md shows of other balancers is accepted by them. (Ours: tests/configuration.rs.)
+//! Validates the third-party configurations in docs/migrating.md with their own load balancers.
+//! tests/configuration.rs covers the tidegate configurations.
 
 use std::fs;
 use std::process::Command;
@@ -29,7 +30,7 @@ fn others_accept_the_examples_of_their_own_configurations() {
             println!("docs/migrating.md:{line}");
             let file = certs.path(program);
             fs::write(&file, text.replace(&format!("/etc/{program}/"), &certs.path(""))).unwrap();
-            // nginx binds its ports even to check: in a network of its own they are free.
+            // nginx binds its ports even for a check, so it needs a private network namespace.
             run(Command::new("unshare").arg("--net").args(check).arg(&file), SOON);
         }
     }

@@ -1,4 +1,4 @@
-//! The program's own answers: exit codes, faults, views.
+//! Command-line behavior: exit codes, errors and views.
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

@@ -1,4 +1,4 @@
-//! docker-compose.cluster.yml as it is published, around an image of the static binary under test.
+//! Runs the published docker-compose.cluster.yml with an image of the static binary under test.
 
 use std::net::SocketAddr;
 use std::process::Command;
@@ -18,25 +18,25 @@ const NEEDS: [Need; 4] =
 
 const PROJECT: &str = "tidegate-e2e";
 const NODES: [&str; 3] = ["node1", "node2", "node3"];
-/// Between killed or cut off and shown as failed.
+/// Maximum time until a killed or partitioned node is reported as failed.
 const DETECTED: Duration = Duration::from_secs(5);
-/// Between started again and a member for all: a container's start included.
+/// Maximum time until all nodes see a restarted node, including container startup.
 const REJOINED: Duration = Duration::from_secs(5);
-/// Between a healed network and one cluster.
+/// Maximum time until the cluster merges after a partition heals.
 const HEALED: Duration = Duration::from_secs(15);
 
-/// Between two questions to a rule with a small limit.
+/// Delay between requests to a rule with a low rate limit.
 const PAUSE: Duration = Duration::from_millis(300);
 
 /// The cluster; taken down on drop.
 struct Cluster {
-    /// A compose file; without one, it is what `.env` names.
+    /// The compose file. `None` uses the file named in `.env`.
     file: Option<&'static str>,
-    /// Where the nodes are published on this machine, in order: free ports, as the file allows.
+    /// The published address of each node, in order. The test overrides the ports with free ones.
     published: Vec<SocketAddr>,
-    /// The same for their rule with routes.
+    /// The published address of each node's HTTP rule.
     http: Vec<SocketAddr>,
-    /// The same for their dashboards.
+    /// The published address of each node's dashboard.
     admin: Vec<SocketAddr>,
 }
 
@@ -46,7 +46,7 @@ impl Cluster {
         let ip = [127, 0, 0, 1].into();
         let free = || (0..3).map(|_| SocketAddr::new(ip, free_port(ip))).collect();
         let cluster = Cluster { file, published: free(), http: free(), admin: free() };
-        // What a run that was killed may have left.
+        // Clean up after a previous run that was killed.
         cluster.down();
         cluster.compose(&["up", "--detach", "--no-build"], 120);
         cluster
@@ -79,7 +79,7 @@ impl Cluster {
         let _ = try_run(&mut down, Duration::from_secs(60));
     }
 
-    /// Clients of these nodes, together well below the example's 300 a second.
+    /// Starts clients for these nodes. Their total rate is well below the example's limit of 300/s.
     fn clients(&self, nodes: &[usize]) -> Load {
         let target = |node: &usize| (Host::here(), self.published[*node]);
         let targets: Vec<_> = nodes.iter().map(target).collect();
@@ -103,7 +103,7 @@ impl Drop for Cluster {
     }
 }
 
-/// Around the static binary under test, as deploy/Dockerfile would make it.
+/// Builds an image of the static binary under test, equivalent to deploy/Dockerfile.
 pub(crate) fn image() {
     let context = tempfile::tempdir().unwrap();
     std::fs::copy(static_binary(), context.path().join("tidegate")).unwrap();
@@ -116,7 +116,7 @@ pub(crate) fn image() {
             .arg(context.path()),
         Duration::from_secs(120),
     );
-    // The one of a run before has no name any more.
+    // The image from the previous run is now untagged.
     if !before.is_empty() && before != named() {
         let _ = try_run(Command::new("docker").args(["rmi", before.trim()]), SOON);
     }
@@ -148,7 +148,7 @@ impl Container {
     }
 }
 
-/// A node's admin listener, asked from inside its own namespace: docker's way there may be cut.
+/// A node's admin listener, queried inside its namespace because Docker's route may be cut.
 struct Admin(Host);
 
 impl Admin {
@@ -198,7 +198,7 @@ fn the_compose_cluster_survives_whatever_happens_to_one_node() {
         for (path, backends) in
             [("/apiA/users", &["backend1", "backend2"][..]), ("/apiB", &["backend3"])]
         {
-            // Asked now and then: a hundred a minute are let in, with those that were in vain.
+            // Poll slowly: the limit is 100 requests per minute, including failed ones.
             let ask = || load::ask(*address, path).map_err(|_| std::thread::sleep(PAUSE)).ok();
             let (by, _) = until("its routes answer", SOON, ask);
             assert!(backends.contains(&&*by), "{path} went to {by}");
@@ -208,14 +208,14 @@ fn the_compose_cluster_survives_whatever_happens_to_one_node() {
         let asked = node::get(*address, "/").map(|(status, page)| (status, page.contains("<form")));
         assert_eq!(asked, Some((401, true)), "the dashboard asks for the token");
     }
-    // As the file's head tells people to ask.
+    // The command recommended in the file's header comment.
     let table = cluster.compose(&["exec", "-T", "node1", "/tidegate", "members"], 60);
     for name in NODES {
         assert!(table.contains(name), "{table}");
     }
     report(&format!("compose: three alive {up:.2?} after up"));
 
-    // Killed, and started again.
+    // Kill and restart a node.
     let start = Instant::now();
     let load = cluster.clients(&[0, 1]);
     let admins = [Admin::of(&nodes[0]), Admin::of(&nodes[1])];
@@ -225,7 +225,7 @@ fn the_compose_cluster_survives_whatever_happens_to_one_node() {
     nodes[2].docker("start");
     let rejoined = wait_whole(&nodes, REJOINED);
 
-    // Paused: it freezes with all its sockets open.
+    // A paused node freezes with all its sockets open.
     nodes[2].docker("pause");
     let (_, paused) = until("the others see node3 failed", DETECTED, failed);
     nodes[2].docker("unpause");
@@ -248,7 +248,7 @@ fn the_compose_cluster_heals_after_a_cut_and_turns_from_a_stopped_backend() {
     let start = Instant::now();
     let load = cluster.clients(&[0, 1, 2]);
 
-    // node1 on one side, node2 and node3 on the other; every one of them still reaches the backends.
+    // Partition node1 from node2 and node3. All nodes still reach the backends.
     let lonely = nodes[0].address();
     let cut = |action: &str| {
         let rule = format!("-w 5 {action} INPUT -s {lonely} -j DROP");
@@ -259,7 +259,7 @@ fn the_compose_cluster_heals_after_a_cut_and_turns_from_a_stopped_backend() {
     let admins: Vec<Admin> = nodes.iter().map(Admin::of).collect();
     cut("-A");
     let (_, split) = until("each side sees itself alone", DETECTED, || {
-        // One that hears nobody doubts itself first, and takes its time to call others failed.
+        // An isolated node suspects itself first, so it is slower to declare other nodes failed.
         let doubts = admins[0].sees_alive(&["node1"]);
         (doubts && admins[1..].iter().all(|admin| admin.sees("node1") == "failed")).then_some(())
     });
@@ -267,14 +267,14 @@ fn the_compose_cluster_heals_after_a_cut_and_turns_from_a_stopped_backend() {
     let healed = wait_whole(&nodes, HEALED);
     report(&format!("compose: cut noticed after {split:.2?}, healed after {healed:.2?}"));
 
-    // A backend is gone: its check says so after 2 × 1 s + 0.5 s.
+    // The health check detects a stopped backend after 2 × 1 s + 0.5 s.
     let gone = cluster.container("backend2");
     gone.docker("kill");
     let all_see = |up: usize| {
         let sees = |admin: &Admin| {
             let view = admin.view("backends");
             let backends = view["backends"].as_array().map(Vec::as_slice).unwrap_or_default();
-            // Once for each of the nodes' rules.
+            // The backend is listed once per rule.
             let of_web = backends.iter().filter(|backend| backend["rule"] == "web");
             of_web.filter(|backend| backend["state"] == "up").count() == up
         };
@@ -293,7 +293,7 @@ fn the_compose_cluster_heals_after_a_cut_and_turns_from_a_stopped_backend() {
         failures.len(),
         records.len()
     ));
-    // What it was answering when it died.
+    // Only requests in flight when the backend died may fail.
     assert!(failures.len() <= 6, "{} failed:\n{}", failures.len(), failures.join("\n"));
     for target in 0..3 {
         let again = records

@@ -1,5 +1,5 @@
-//! Crowds: thousands of live connections in one node, listed and ended while others are served; and as many limited clients and
-//! events as nodes tell of.
+//! Tests at scale: listing and closing thousands of connections while others are served, and
+//! reporting the maximum number of rate-limited clients and events.
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Shutdown, SocketAddr, TcpStream};
@@ -17,10 +17,10 @@ use crate::harness::node::{Node, SOON};
 use crate::harness::trio::Trio;
 use crate::harness::{binary, free_port, report, run, turn, until};
 
-/// Two descriptors each, of 20 000 that some machines allow.
+/// Each connection takes two file descriptors, and some hosts allow only 20,000.
 const MANY: usize = 8_000;
 
-/// The times of a connection that asks for a line again and again until `over`: half of them, and all.
+/// Measures round trips on `line` until `over` is set. Returns the median and the maximum.
 fn ask_on(line: &mut Line, over: &AtomicBool) -> (Duration, Duration) {
     let mut times = Vec::new();
     while !over.load(Ordering::Relaxed) {
@@ -67,7 +67,7 @@ fn thousands_of_connections_are_listed_and_ended_while_others_are_served() {
                 let began = Instant::now();
                 let found = list();
                 times.push(began.elapsed());
-                // All are counted, and the answer is no longer for it.
+                // All connections are counted, but the response size stays bounded.
                 assert_eq!(
                     found["total"].as_u64().unwrap() + found["unasked"].as_u64().unwrap(),
                     8001
@@ -91,7 +91,7 @@ fn thousands_of_connections_are_listed_and_ended_while_others_are_served() {
     kill.args(["connections", "kill", "--rule", "web", "--admin", &admin]);
     let ended = || node.metric("tidegate_sessions_total", &["reason=\"kill_cut\""]);
     until("the crowd is ended", SOON, || {
-        // Again for those whose worker had no time.
+        // Repeat for connections whose worker was too busy.
         run(&mut kill, SOON);
         (ended()? == MANY as f64).then_some(())
     });
@@ -100,17 +100,17 @@ fn thousands_of_connections_are_listed_and_ended_while_others_are_served() {
     drop(crowd);
 }
 
-/// Clients whose names a node keeps for each limit, and events that one answer has of a node.
+/// The number of client names that a node keeps per limit, and of events per node in a response.
 const NAMED: u8 = 128;
 const EVENTS: u16 = 1024;
 
-/// Connects from `client`, and waits for what comes of it.
+/// Connects from `client` and waits for the outcome.
 fn come(client: [u8; 4], to: SocketAddr) {
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
     socket.bind(&SocketAddr::from((client, 0)).into()).unwrap();
     socket.connect(&to.into()).unwrap();
     socket.set_read_timeout(Some(SOON)).unwrap();
-    // One that is refused is reset.
+    // A rejected connection is reset.
     let _ = socket.shutdown(Shutdown::Write);
     let _ = TcpStream::from(socket).read_to_end(&mut Vec::new());
 }
@@ -139,7 +139,7 @@ fn a_crowd_that_is_limited_and_banned_at_every_node_is_told_of_by_any() {
     let all: Vec<(u8, SocketAddr)> = (0..).zip(trio.web.iter().copied()).collect();
     thread::scope(|scope| {
         for &(at, web) in &all {
-            // Each node has clients of its own: none is known to two of them.
+            // Each node has a disjoint set of clients.
             scope.spawn(move || {
                 (0..NAMED).for_each(|n| (0..2).for_each(|_| come([127, 1, at, n], web)));
             });

@@ -1,4 +1,4 @@
-//! The page of the admin listener in a real browser: what a person sees, and how soon.
+//! Tests the dashboard in a real browser: what it shows and how quickly it updates.
 
 mod acts;
 mod browser;
@@ -24,23 +24,23 @@ use legible::{assert_legible, show};
 use crate::harness::backend::Backend;
 use crate::harness::{Need, free_port, report, turn, until};
 
-/// Promise: a killed node is red on every other node's page within this.
+/// Maximum time until every other node's dashboard shows a killed node in red.
 const RED: Duration = Duration::from_secs(3);
-/// Promise: every node says the same within this.
+/// Maximum time until all dashboards agree.
 const SAME: Duration = Duration::from_secs(2);
 
-/// Whether an element has the colour of what is wrong, in light and in dark.
+/// Tests whether an element has the error color, in either the light or the dark theme.
 const IS_RED: &str = "(element => { const [r, g, b] = getComputedStyle(element).color.match(/[\\d.]+/g).map(Number); \
                       return r > g + 60 && r > b + 60; })";
 
-/// The row that begins with a text; `undefined`: there is none.
+/// An expression for the row that starts with `begin`; `undefined` if there is none.
 fn row(section: &str, begin: &str) -> String {
     format!(
         "[...document.querySelectorAll('#{section} tbody tr')].find(row => row.innerText.startsWith('{begin}'))"
     )
 }
 
-/// What a page says of the cluster, whichever lists are open.
+/// The cluster state that a page shows, regardless of which lists are expanded.
 fn said(browser: &Browser, page: &Page) -> Value {
     browser.turn_to(page);
     browser.run(
@@ -50,7 +50,7 @@ fn said(browser: &Browser, page: &Page) -> Value {
     )
 }
 
-/// Waits until all pages say what the first one says, and `expected` is part of it.
+/// Waits until all pages show the same state and that state contains `expected`.
 #[track_caller]
 fn until_all_say(browser: &Browser, pages: &[Page], expected: &str) -> Duration {
     let same = || {
@@ -84,7 +84,8 @@ fn every_page_shows_at_once_what_has_become_of_a_backend_and_a_node() {
         assert_eq!(browser.run("return document.querySelector('#verdict').dataset.level"), "good");
     }
 
-    // As a person does it: the list is opened, the button pressed, the question read and answered.
+    // Follow the operator's steps: open the list, press the button, then read and confirm the
+    // dialog.
     let drained = backends[0].address().to_string();
     browser.turn_to(&pages[0]);
     browser.click("#backends summary");
@@ -120,7 +121,7 @@ fn every_page_shows_at_once_what_has_become_of_a_backend_and_a_node() {
     }
     report(&format!("dashboard: a killed node is red after {:.2?}", killed.elapsed()));
     browser.turn_to(&pages[0]);
-    // Each has the name of one node, and shows all that have seen it.
+    // Each event names one node and lists all nodes that observed it.
     browser.filter("lb-1 lb-2 node_failed");
     browser.until("the event is found", "document.querySelector('#events tbody tr')");
     browser.turn_to(&pages[2]);
@@ -177,7 +178,7 @@ fn names_are_shown_whole_and_in_their_places() {
              [...document.querySelectorAll('.scroll')].some(one => one.scrollWidth > one.clientWidth + 1)";
         assert_eq!(browser.run(scrolls), false, "{width} pixels: figures are out of sight");
     }
-    // A name that is read from right to left keeps its own order, and leaves the address behind it in its place.
+    // A right-to-left name keeps its direction and does not displace the address after it.
     show(&browser, [1400, 0], "light");
     let places = "const row = [...document.querySelectorAll('#rules .rule')].find(name => name.textContent.startsWith('שער')); \
          const left = (node, from, to) => { const range = document.createRange(); range.setStart(node, from); range.setEnd(node, to); \

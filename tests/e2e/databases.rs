@@ -1,5 +1,5 @@
-//! Checks that speak, with the real servers: what they find, and that a server sees nothing wrong in
-//! them.
+//! Protocol health checks against real database servers: the results are correct, and the servers
+//! see no errors from the checks.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -22,10 +22,10 @@ const MARIADB: [Need; 2] = [
     Need::Tool("mariadb", "mariadb-client-core"),
 ];
 const REDIS: Need = Need::Tool("redis-server", "redis-server");
-/// For a server that refuses to run as root: `nobody` of Debian.
+/// Debian's `nobody` user, for servers that do not run as root.
 const NOBODY: u32 = 65_534;
 
-/// A node with one rule for each check of `server`, and the checks' names.
+/// Starts a node with one rule for each named health check of `server`.
 fn node(server: SocketAddr, checks: &[(&str, &str)]) -> Node {
     let rule = |(name, check): &(&str, &str)| {
         let check = format!("health_check: {{ interval: 50ms, {check} }}");
@@ -58,7 +58,7 @@ fn wait_found(node: &Node, rule: &str, state: &str, says: &str) {
     until(&what, SOON, reached);
 }
 
-/// Says what was waited for when that never came.
+/// Prints the awaited condition if the wait fails.
 struct Shown<'a>(&'a str);
 
 impl Drop for Shown<'_> {
@@ -109,12 +109,12 @@ fn mariadb_is_logged_in_to_and_counts_no_error() {
         answer.split_whitespace().last().unwrap().parse().unwrap()
     };
     let aborted = || status("Aborted_clients") + status("Aborted_connects");
-    // Whoever waited for the server to listen has left some.
+    // Polling for the server's startup has already left some aborted connections.
     let (before, others) = (status("Connections"), aborted());
     until("it was checked ten times more", SOON, || {
         (status("Connections") > before + 20).then_some(())
     });
-    // A session that does not end by COM_QUIT, and a login that fails, would each count.
+    // A session that ends without COM_QUIT, or a failed login, would increase this counter.
     assert_eq!(aborted(), others);
 
     let refused = [("nobody", "type: mysql, user: nobody"), ("other", "type: mysql, user: other")];
@@ -123,20 +123,20 @@ fn mariadb_is_logged_in_to_and_counts_no_error() {
     wait_found(&node, "other", "down", "error 1045: Access denied for user 'other'@");
     drop(node);
 
-    // All places are taken, by sessions that have not logged in yet.
+    // Fill all connection slots with unauthenticated sessions.
     let held: Vec<TcpStream> = (0..11).map(|_| TcpStream::connect(address).unwrap()).collect();
     wait_found(&good, "good", "up", "full: error 1040: Too many connections");
     drop(held);
     wait_found(&good, "good", "up", "logged in");
 }
 
-/// Where Debian has the programs of the newest PostgreSQL that is installed.
+/// The binary directory of the newest installed PostgreSQL on Debian.
 fn postgresql() -> Option<PathBuf> {
     let versions = fs::read_dir("/usr/lib/postgresql").ok()?;
     versions.filter_map(|version| Some(version.ok()?.path().join("bin"))).max()
 }
 
-/// A program of PostgreSQL, which does not run as root; `directory` is made its user's.
+/// Prepares a PostgreSQL command, which cannot run as root, and gives its user `directory`.
 fn unprivileged(program: PathBuf, directory: &Path) -> Command {
     let mut command = Command::new(program);
     // SAFETY: geteuid has no preconditions and cannot fail.
@@ -188,7 +188,7 @@ fn postgresql_is_asked_in_and_complains_of_nothing() {
     wait_found(&strangers, "database", "up", "database \"x\" does not exist");
     drop(strangers);
 
-    // It ends when its last client does, and lets nobody in.
+    // During shutdown, the server waits for its last client and rejects new ones.
     let mut client = TcpStream::connect(server.address).unwrap();
     client.write_all(b"\0\0\0\x17\0\x03\0\0user\0postgres\0\0").unwrap();
     let mut answer = [0; 1];

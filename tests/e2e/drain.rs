@@ -1,4 +1,4 @@
-//! How a node ends.
+//! Graceful shutdown of a node.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use crate::harness::node::Node;
 use crate::harness::trio::Trio;
 use crate::harness::{free_port, turn, until};
 
-/// A node with `drain_delay: 1s` and the given `shutdown_timeout`, and where its rule listens.
+/// Starts a node with `drain_delay: 1s` and `shutdown_timeout`. Also returns its rule's address.
 fn node(backend: &Backend, shutdown_timeout: &str) -> (Node, SocketAddr) {
     let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
     let web = SocketAddr::new(ip, free_port(ip));
@@ -34,7 +34,7 @@ fn sigterm_fails_readiness_first_then_listeners_close_and_live_connections_finis
         (node.get("/readyz")?.0 == 503).then_some(())
     });
     assert_eq!(node.get("/livez").map(|(status, _)| status), Some(200));
-    // Balancers in front have not noticed yet: they still send, and are still served.
+    // Load balancers in front have not noticed yet, so new connections must still be served.
     let mut late = Line::open(web).expect("accepted during drain_delay");
     assert_eq!(late.lives(), Ok(()));
 
@@ -97,7 +97,7 @@ fn a_drained_node_has_left_and_is_never_called_failed() {
     });
     let (status, _) = trio.nodes[2].wait_exit(Duration::from_secs(6));
     assert_eq!(status.code(), Some(0));
-    // It stays that way: nobody probes it into failure.
+    // The state must persist: no probe may mark the departed node as failed.
     std::thread::sleep(Duration::from_secs(3));
     for index in others {
         assert_eq!(trio.nodes[index].sees("n3"), "left");

@@ -1,4 +1,4 @@
-//! What gossip costs real nodes: when nothing happens, and when somebody forges it by the thousand.
+//! The cost of gossip on real nodes, when idle and under a flood of forged datagrams.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::thread;
@@ -14,9 +14,9 @@ use crate::harness::node::Node;
 use crate::harness::trio::{NAMES, Trio};
 use crate::harness::{report, turn, until};
 
-/// Promise: what an idle node sends, bytes a second.
+/// Maximum gossip traffic of an idle node, in bytes per second.
 const IDLE: f64 = 1000.0;
-/// Forged datagrams a second, and what they may cost: a share of a core.
+/// Forged datagrams per second. The next constant is the fraction of a core that they may cost.
 const FLOOD: u32 = 2000;
 const COST: f64 = 0.05;
 const SECONDS: u32 = 10;
@@ -26,13 +26,13 @@ const SECONDS: u32 = 10;
 fn an_idle_real_node_sends_less_than_a_kilobyte_a_second() {
     let Some(_turn) = turn(&[]) else { return };
     let trio = Trio::start(&["rate_limit: { requests_per_second: 1000 }"]);
-    // Names, first verdicts and first views are told by then.
+    // Wait for the initial exchange of names, health verdicts and views.
     thread::sleep(Duration::from_secs(5));
     let sent = |node: &Node| {
         node.metric("tidegate_gossip_bytes_total", &["direction=\"sent\""]).unwrap_or_default()
     };
     let (start, before): (_, Vec<f64>) = (Instant::now(), trio.nodes.iter().map(sent).collect());
-    // Longer than anything that is done periodically.
+    // Longer than the interval of any periodic task.
     thread::sleep(Duration::from_secs(35));
     let took = start.elapsed().as_secs_f64();
     let rates: Vec<f64> =
@@ -54,7 +54,7 @@ fn endures(trio: &Trio, what: &str) {
     let node = &trio.nodes[0];
     let (target, _) = gossip(node, "n1");
     let (_, member) = gossip(node, "n2");
-    // As its thread counts them: what has been heard when it is asked.
+    // The gossip thread's count of the datagrams dropped so far.
     let dropped = || node.metric("tidegate_gossip_dropped_total", &[]).unwrap_or_default();
     let state = || {
         let books = node.metric("tidegate_limit_books_rows", &[]);
@@ -74,7 +74,7 @@ fn endures(trio: &Trio, what: &str) {
         flooded * 100.0,
         idle * 100.0
     ));
-    // Some may be lost in the kernel of a busy machine.
+    // The kernel may drop some datagrams on a busy host.
     let heard = dropped() - before.1;
     assert!(heard > 0.9 * f64::from(sent), "{heard} of {sent} were heard");
     assert_eq!(state(), before.0, "members or books changed");
@@ -82,9 +82,10 @@ fn endures(trio: &Trio, what: &str) {
     assert!(cost < COST, "{cost} of a core");
 }
 
-/// Two thousand a second from one socket: noise, another cluster's, well made ones of strangers that
-/// want in, are leaving, count, and compare views, and ones that are sealed under a key that only has
-/// the right name, as a stranger's and as a member's. How many were sent.
+/// Sends 2,000 datagrams per second from one socket, and returns the number sent. They include
+/// noise, another cluster's messages, well-formed messages from non-members (join, leave, counters,
+/// view comparison), and messages from a non-member or member encrypted with a wrong key that has
+/// the right name.
 fn flood(target: SocketAddr, member: Actor) -> u32 {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     let start = Instant::now();
@@ -129,13 +130,13 @@ fn forged(number: u32, member: Actor) -> Vec<u8> {
 fn sealed(sender: Actor, number: u32, payload: &[u8]) -> Vec<u8> {
     let key = Key::new(KeyId::new(1).unwrap(), [9; 32]);
     let seal = Seal::new(&key, &key.root(), "default", sender);
-    // Far ahead, as what was not heard yet is.
+    // A counter far ahead looks like a new message rather than a replay.
     let counter = u64::from(number) + (1 << 40);
     let cover = AssociatedData { kind: Kind::Meta, to: Some(NodeId(1)), counter, answer: None };
     seal.datagram(cover, payload).unwrap()
 }
 
-/// Where a member gossips, and which start of it.
+/// A member's gossip address and the identity of its current process.
 fn gossip(node: &Node, name: &str) -> (SocketAddr, Actor) {
     let (found, _) = until("a node knows its members", Duration::from_secs(5), || {
         let members = node.view("members");
@@ -147,7 +148,7 @@ fn gossip(node: &Node, name: &str) -> (SocketAddr, Actor) {
     found
 }
 
-/// What a node uses of one processor while something is done.
+/// The fraction of one core that a node uses while `what` runs.
 fn share_of_a_core(node: &Node, what: impl FnOnce()) -> f64 {
     let (start, before) = (Instant::now(), node.cpu_time());
     what();

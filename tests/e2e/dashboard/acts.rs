@@ -1,4 +1,4 @@
-//! What an operator changes from the page, as a person does it.
+//! Operator actions, performed through the dashboard UI.
 
 use serde_json::Value;
 
@@ -9,7 +9,7 @@ use crate::harness::backend::Backend;
 use crate::harness::node::{Node, SOON};
 use crate::harness::{free_port, turn, until};
 
-/// Answers what the page asks, until it says `expected`.
+/// Confirms the page's prompts until it shows `expected`.
 #[track_caller]
 fn agree(browser: &Browser, expected: &str) {
     browser.click("#ask .act");
@@ -17,7 +17,7 @@ fn agree(browser: &Browser, expected: &str) {
     browser.until(&format!("it says `{expected}`"), &format!("{said}.includes({expected:?})"));
 }
 
-/// Waits until the question has gone, as it does when the node has obeyed.
+/// Waits for the dialog to close, which happens once the node has applied the action.
 #[track_caller]
 fn gone(browser: &Browser) {
     browser.until("the question is gone", "!document.querySelector('#ask').open");
@@ -43,7 +43,7 @@ fn an_operator_bans_reloads_and_is_asked_twice_about_a_last_backend() {
     browser.turn_to(&page);
     browser.until("the page is there", "document.querySelector('#backends summary')");
 
-    // The last backend: once is not enough, and who goes away has changed nothing.
+    // The last backend needs a second confirmation, and canceling changes nothing.
     browser.click("#backends summary");
     let drained =
         |count| move |status: &Value| status["overlay"].as_array().map(Vec::len) == Some(count);
@@ -59,11 +59,12 @@ fn an_operator_bans_reloads_and_is_asked_twice_about_a_last_backend() {
     browser.click("#ask .act");
     gone(&browser);
     until_it_has(&nodes[1], "status", "it is back everywhere", drained(0));
-    // A group that is closed keeps nothing that grows old.
+    // A collapsed group keeps no content that could become stale.
     browser.click("#backends summary");
     browser.until("its rows are gone", "!document.querySelector('#backends tbody tr')");
 
-    // A ban of who is in no list yet. What is much of the Internet is asked about, and again when it is another network.
+    // Ban an unlisted client. A very large network needs confirmation, again if the network
+    // changes.
     let banned = |client: Option<&'static str>| {
         move |bans: &Value| match (client, bans["bans"].as_array().map(Vec::as_slice)) {
             (None, Some([])) => true,
@@ -97,7 +98,7 @@ fn an_operator_bans_reloads_and_is_asked_twice_about_a_last_backend() {
     gone(&browser);
     until_it_has(&nodes[1], "bans", "the ban is lifted everywhere", banned(None));
 
-    // A reload tells what has changed, or every fault.
+    // A reload reports the changes, or all errors.
     let before = nodes[0].body().to_owned();
     let with = |rule: String| before.replacen("rules:\n", &format!("rules:\n{rule}"), 1);
     let rule = |rest: &str| format!("  - {{ name: more, listen: \"127.0.0.1:{more}\", {rest} }}\n");

@@ -1,4 +1,4 @@
-//! A real Chromium without a screen, driven by `chromedriver` (WebDriver: JSON over HTTP).
+//! Headless Chromium, driven by `chromedriver` (WebDriver: JSON over HTTP).
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{IpAddr, TcpStream};
@@ -14,17 +14,17 @@ use crate::harness::{Need, run, until_or};
 pub(super) const CHROMIUM: [Need; 2] =
     [Need::Tool("chromium", "chromium"), Need::Tool("chromedriver", "chromium-driver")];
 
-/// The name by which WebDriver tells an element from other objects (W3C WebDriver, section 12.1).
+/// The key that identifies an element reference (W3C WebDriver, section 12.1).
 const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
 
-/// An address of this machine that is not loopback.
+/// A non-loopback address of this host.
 pub(super) fn own_address() -> IpAddr {
     let all = run(Command::new("hostname").arg("-I"), SOON);
     let first = all.split_whitespace().find_map(|address| address.parse().ok());
     first.expect("this machine has an address")
 }
 
-/// A browser with a window for each page; its profile is gone when it ends.
+/// A browser with one window per page. Its profile is deleted on drop.
 pub(super) struct Browser {
     driver: Server,
     session: String,
@@ -38,7 +38,7 @@ impl Browser {
     pub(super) fn start() -> Browser {
         let (address, directory) = (loopback(), directory());
         let profile = format!("--user-data-dir={}", text(&directory.path().join("profile")));
-        // Nothing but this machine exists for it.
+        // Restrict the browser to this host.
         let own = own_address();
         let only = format!("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.*, EXCLUDE {own}");
         let mut command = Command::new("chromedriver");
@@ -48,7 +48,7 @@ impl Browser {
         let arguments = [
             profile.as_str(),
             "--headless=new",
-            // Root has no other sandbox to go into.
+            // Chromium's sandbox is unavailable to root.
             "--no-sandbox",
             "--disable-dev-shm-usage",
             "--disable-background-networking",
@@ -62,7 +62,7 @@ impl Browser {
         ];
         let wanted = json!({ "capabilities": { "alwaysMatch": {
             "browserName": "chrome",
-            // An element may come a moment later than what it stands in.
+            // An element may appear shortly after its container.
             "timeouts": { "implicit": 10_000 },
             "goog:chromeOptions": { "args": arguments },
             "goog:loggingPrefs": { "browser": "ALL", "performance": "ALL" },
@@ -72,7 +72,7 @@ impl Browser {
         browser
     }
 
-    /// Opens `url` in a window of its own.
+    /// Opens `url` in a new window.
     pub(super) fn open(&self, url: &str) -> Page {
         let opened = self.ask("POST", "/window/new", &json!({ "type": "window" }));
         let page = Page(opened["handle"].as_str().expect("a window").to_owned());
@@ -87,22 +87,22 @@ impl Browser {
         self.ask("DELETE", "/window", &json!({}));
     }
 
-    /// What follows is about `page`.
+    /// Directs subsequent commands to `page`.
     pub(super) fn turn_to(&self, page: &Page) {
         self.ask("POST", "/window", &json!({ "handle": page.0 }));
     }
 
-    /// Leads the page elsewhere.
+    /// Navigates the current page to `url`.
     pub(super) fn go(&self, url: &str) {
         self.ask("POST", "/url", &json!({ "url": url }));
     }
 
-    /// Runs a function's body in the page, and what it returns.
+    /// Runs a function body in the page and returns its result.
     pub(super) fn run(&self, script: &str) -> Value {
         self.ask("POST", "/execute/sync", &json!({ "script": script, "args": [] }))
     }
 
-    /// The same with a promise, for whose end it waits.
+    /// Like `run`, but waits for a promise to settle.
     pub(super) fn wait_for(&self, script: &str) -> Value {
         let script =
             format!("const done = arguments[0]; (async () => {{ {script} }})().then(done)");
@@ -112,7 +112,7 @@ impl Browser {
     /// Waits until the expression is true in the page.
     ///
     /// # Panics
-    /// When that takes too long, with what the page says of the cluster instead.
+    /// On timeout. The message includes the cluster state that the page shows.
     #[track_caller]
     pub(super) fn until(&self, what: &str, expression: &str) -> Duration {
         let script = format!("return Boolean({expression})");
@@ -123,7 +123,7 @@ impl Browser {
         until_or(SOON, || (self.run(&script) == true).then_some(()), told).1
     }
 
-    /// Clicks the first element that the selector finds, as a person does: it must be in view.
+    /// Clicks the first element that matches the selector. The element must be visible.
     pub(super) fn click(&self, selector: &str) {
         let element = self.element(selector);
         self.ask("POST", &format!("/element/{element}/click"), &json!({}));
@@ -135,7 +135,7 @@ impl Browser {
         self.ask("POST", &format!("/element/{element}/value"), &json!({ "text": keys }));
     }
 
-    /// Presses keys wherever the focus is; `\u{e004}` is Tab.
+    /// Sends keys to the focused element; `\u{e004}` is Tab.
     pub(super) fn press(&self, keys: &str) {
         let one = |key: char| {
             ["keyDown", "keyUp"].map(|kind| json!({ "type": kind, "value": key.to_string() }))
@@ -145,19 +145,19 @@ impl Browser {
         self.ask("POST", "/actions", &json!({ "actions": keyboard }));
     }
 
-    /// Has the page show only what has these words.
+    /// Filters the page by these words.
     pub(super) fn filter(&self, words: &str) {
         let filter = "const filter = document.querySelector('#filter'); filter.value =";
         self.run(&format!("{filter} {words:?}; filter.dispatchEvent(new Event('input'))"));
     }
 
-    /// A command of the DevTools.
+    /// Sends a DevTools command.
     pub(super) fn devtools(&self, command: &str, parameters: &Value) -> Value {
         let body = json!({ "cmd": command, "params": parameters });
         self.ask("POST", "/goog/cdp/execute", &body)
     }
 
-    /// What was logged since the last time: by the `browser`, or on its `performance`.
+    /// Returns new entries of the `browser` or `performance` log since the last call.
     pub(super) fn log(&self, kind: &str) -> Vec<String> {
         let entries = self.ask("POST", "/se/log", &json!({ "type": kind }));
         let entries = entries.as_array().cloned().unwrap_or_default();
@@ -171,7 +171,7 @@ impl Browser {
         found[ELEMENT].as_str().expect("an element").to_owned()
     }
 
-    /// A command of the session.
+    /// Sends a WebDriver command to the session.
     #[track_caller]
     fn ask(&self, method: &str, path: &str, body: &Value) -> Value {
         self.call(method, &format!("/session/{}{path}", self.session), body)
@@ -214,7 +214,7 @@ impl Browser {
 
 impl Drop for Browser {
     fn drop(&mut self) {
-        // The driver, killed alone, would leave the browser behind.
+        // Killing only the driver would leave the browser running.
         let _ = self.exchange("DELETE", &format!("/session/{}", self.session), "");
     }
 }

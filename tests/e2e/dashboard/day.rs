@@ -1,4 +1,4 @@
-//! A page that is left open for a day grows neither browser nor node.
+//! A dashboard left open for a day must not leak memory in the browser or the node.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -13,7 +13,7 @@ use crate::harness::host::Host;
 use crate::harness::node::{Node, SOON};
 use crate::harness::{free_port, report, turn};
 
-/// Keeps hold of the page's stream, and draws whatever comes at once: no frame is waited for.
+/// Captures the page's stream, and renders updates immediately instead of on the next frame.
 const FEEDER: &str = "
     const Real = EventSource;
     window.EventSource = class extends Real {
@@ -24,7 +24,7 @@ const FEEDER: &str = "
     window.later = 0;
     Date.now = () => now() + later;";
 
-/// Seconds of a page in which something happens all the time; `arguments` come before it.
+/// Simulates seconds of constant activity on the page. The caller prepends `arguments`.
 const SECONDS: &str = "
     const tell = (kind, news) =>
         stream.dispatchEvent(new MessageEvent(kind, { data: JSON.stringify(news) }));
@@ -45,7 +45,7 @@ const SECONDS: &str = "
     }";
 
 fn heap(browser: &Browser) -> [i64; 2] {
-    // What the first one frees may free more.
+    // The first collection may make more objects collectable.
     (0..2).for_each(|_| drop(browser.devtools("HeapProfiler.collectGarbage", &json!({}))));
     let used = browser.devtools("Runtime.getHeapUsage", &json!({}));
     let nodes = browser.devtools("Memory.getDOMCounters", &json!({}));
@@ -80,7 +80,8 @@ fn a_page_that_stays_open_grows_neither_browser_nor_node() {
             browser.wait_for(&format!("{from} {SECONDS}"));
         }
     };
-    // The first minutes fill what is bounded: events and plots. What leaks then grows in each round.
+    // The first minutes fill the bounded event lists and charts. After that, only leaks keep
+    // growing.
     pass(0..3);
     let rest = "return document.querySelector('#events p:not([hidden])')?.textContent";
     assert_eq!(
@@ -98,12 +99,12 @@ fn a_page_that_stays_open_grows_neither_browser_nor_node() {
     });
     let grown: Vec<[i64; 2]> = grown.collect();
     report(&format!("dashboard: 300 seconds cost the page {grown:?} bytes and nodes"));
-    // Less than a text for each second, and an element for some.
+    // Growth must stay below one string per second and one element per few seconds.
     let least = |at: usize| grown.iter().map(|round| round[at]).min().unwrap();
     assert!(least(0) < 15_000 && least(1) < 20, "it grows");
     drop(browser);
 
-    // A day's streams: each ends with its connection, after two minutes.
+    // Simulate a day of streams. Each ends with its connection after two minutes.
     let round = |streams: usize| {
         let open = || {
             thread::spawn({
@@ -122,7 +123,7 @@ fn a_page_that_stays_open_grows_neither_browser_nor_node() {
     assert!(grown < 4000, "{before} kB grew by {grown} kB");
 }
 
-/// Whether a stream of the overview says something.
+/// Returns whether an overview stream delivers a message.
 fn first_message(admin: SocketAddr) -> bool {
     let mut stream = TcpStream::connect(admin).unwrap();
     stream.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
@@ -138,7 +139,7 @@ fn first_message(admin: SocketAddr) -> bool {
     false
 }
 
-/// What the node's process holds, kB.
+/// The memory use of the node's process, in kB.
 fn memory(node: &Node) -> i64 {
     let pid = match &node.view("status")["pid"] {
         Value::Number(pid) => pid.clone(),

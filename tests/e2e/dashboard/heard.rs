@@ -1,4 +1,4 @@
-//! Who does not see the page: what the browser gives a screen reader, its accessibility tree.
+//! Screen reader support, checked through the browser's accessibility tree.
 
 use serde_json::{Value, json};
 
@@ -9,7 +9,7 @@ use crate::harness::host::Host;
 use crate::harness::node::{Node, SOON};
 use crate::harness::{free_port, turn, until};
 
-/// Roles of what nobody can use or tell apart without a name.
+/// Roles that require an accessible name.
 const NAMED: [&str; 9] = [
     "region",
     "table",
@@ -22,7 +22,7 @@ const NAMED: [&str; 9] = [
     "columnheader",
 ];
 
-/// The accessibility tree without what is left out for screen readers.
+/// The accessibility tree, without nodes that screen readers ignore.
 struct Heard(Vec<Value>);
 
 impl Heard {
@@ -44,7 +44,7 @@ impl Heard {
         self.0.iter().any(|node| Heard::role(node) == role && Heard::name(node) == name)
     }
 
-    /// What is read aloud when it changes.
+    /// The text that is announced when it changes.
     fn told(&self) -> String {
         let live = |node: &&Value| {
             let properties = node["properties"].as_array().into_iter().flatten();

@@ -1,12 +1,12 @@
-//! What every reader of the page is owed, whatever it shows: text that is whole, apart from other text
-//! and no paler than the background allows, and a word on each figure.
+//! Legibility checks for any dashboard state: text is not clipped, does not overlap and has enough
+//! contrast, and every figure has an explanation.
 
 use serde_json::{Value, json};
 
 use super::browser::Browser;
 
-/// Text that an element around it cuts off, that lies over other text, or whose contrast is below 4.5
-/// (WCAG 2.2, 1.4.3); the number of texts comes first.
+/// Returns the number of texts, then each text that is clipped, overlaps other text or has a
+/// contrast ratio below 4.5 (WCAG 2.2, 1.4.3).
 const ILLEGIBLE: &str = r#"
     const [faults, boxes] = [new Set(), []];
     const colour = text => text.match(/[\d.]+/g).map(Number);
@@ -51,7 +51,7 @@ const ILLEGIBLE: &str = r#"
     });
     return [boxes.length, [...faults]];"#;
 
-/// Heads of columns, and figures outside of sentences, that say nothing to who points at them.
+/// Finds column headers and standalone figures that have no tooltip.
 const UNEXPLAINED: &str = r#"
     const figures = [], texts = document.createTreeWalker(document.body, NodeFilter.SHOW_TEXT);
     while (texts.nextNode()) {
@@ -62,7 +62,7 @@ const UNEXPLAINED: &str = r#"
     const all = [...document.querySelectorAll('th'), ...figures];
     return [all.length, all.filter(element => !element.closest('[title]:not([title=""])')).map(element => element.outerHTML)];"#;
 
-/// `least`: so many there are at least, or the page was not there.
+/// The script must examine at least `least` items, which proves that the page has rendered.
 #[track_caller]
 fn assert_none(browser: &Browser, script: &str, least: u64, what: &str) {
     let found = browser.run(script);
@@ -76,13 +76,13 @@ pub(super) fn assert_legible(browser: &Browser, what: &str) {
     assert_none(browser, ILLEGIBLE, 100, what);
 }
 
-/// Checks that whoever points at a column's head or at a figure is told what it is.
+/// Checks that every column header and figure has a tooltip.
 #[track_caller]
 pub(super) fn assert_explained(browser: &Browser) {
     assert_none(browser, UNEXPLAINED, 50, "without an explanation");
 }
 
-/// Sets the size of the window and the colours; a `height` of 0 shows all of the page.
+/// Sets the window size and color scheme. A `height` of 0 fits the entire page.
 pub(super) fn show(browser: &Browser, [width, height]: [u32; 2], scheme: &str) -> u32 {
     let features = json!({ "features": [{ "name": "prefers-color-scheme", "value": scheme }] });
     browser.devtools("Emulation.setEmulatedMedia", &features);

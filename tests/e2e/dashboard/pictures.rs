@@ -1,11 +1,11 @@
-//! Pictures of the page, for docs/dashboard.md and for who changes it:
+//! Dashboard screenshots, for docs/dashboard.md and for reviewing UI changes:
 //!
 //! ```text
 //! PICTURES=docs/pictures cargo test --test e2e -- --ignored of_a_small_cluster_with_trouble
 //! ```
 //!
-//! Without `PICTURES` they are taken of clusters that have just started, and thrown away: what a
-//! large one shows must stay readable.
+//! Without `PICTURES`, the screenshots show freshly started clusters and are discarded. The tests
+//! still check that a large cluster stays readable.
 
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
@@ -24,15 +24,15 @@ use crate::harness::load::Load;
 use crate::harness::server::directory;
 use crate::harness::{free_port, report, turn};
 
-/// How long there is traffic before a picture for the docs.
+/// How long traffic runs before a screenshot for the docs.
 const TRAFFIC: Duration = Duration::from_secs(120);
 
-/// Where pictures go, and whether anybody wants them.
+/// The output directory, or `None` if screenshots are discarded.
 fn wanted() -> Option<PathBuf> {
     std::env::var_os("PICTURES").map(PathBuf::from)
 }
 
-/// Takes a picture of a window of this size; of all of the page with a `height` of 0.
+/// Takes a screenshot at this window size. A height of 0 captures the entire page.
 fn take(browser: &Browser, name: &str, size: [u32; 2], scheme: &str) {
     let all = show(browser, size, scheme);
     let format = json!({ "format": "webp", "quality": 82 });
@@ -163,7 +163,7 @@ fn of_ten_nodes_with_two_hundred_backends() {
         }
     }
     show(&browser, [1400, 900], "light");
-    // What is wrong is seen without scrolling.
+    // Problems must be visible without scrolling.
     let seen = "const { bottom } = document.querySelector('#verdict').getBoundingClientRect(); return bottom";
     assert!(browser.run(seen).as_f64().unwrap() < 500.0);
 }

@@ -1,4 +1,4 @@
-//! The page behind a proxy on the node's own machine.
+//! The dashboard behind a reverse proxy on the node's host.
 
 use std::fs;
 
@@ -17,7 +17,7 @@ fn behind_a_trusted_proxy_the_page_acts_and_behind_another_it_says_that_it_only_
     let backend = backend.address();
     let rule = format!("  - {{ name: web, listen: \"{web}\", backends: [\"{backend}\"] }}\n");
     let mut node = Node::start(Host::here(), "n1", &format!("rules:\n{rule}"));
-    // As on the page of the dashboard, without TLS.
+    // The proxy configuration from the dashboard documentation, without TLS.
     let admin = node.admin;
     let location = format!(
         "location / {{ proxy_pass http://{admin}; }} location = /at/lb1 {{ proxy_pass http://{admin}/; }}"
@@ -30,7 +30,7 @@ fn behind_a_trusted_proxy_the_page_acts_and_behind_another_it_says_that_it_only_
     let told = "document.querySelector('#read-only').innerText.includes('admin.trusted_origins')";
     browser.until("the page says that it only reads", told);
 
-    // Its files are looked for beside it, and not below.
+    // Without a trailing slash, relative asset URLs resolve against the parent path.
     browser.open(&format!("{url}at/lb1"));
     let told = "document.querySelector('main').innerText.includes('must end with a slash')";
     browser.until("the page says why it is empty", told);
@@ -44,7 +44,7 @@ fn behind_a_trusted_proxy_the_page_acts_and_behind_another_it_says_that_it_only_
     fs::write(node.config(), config.replacen("admin: {", &trusted, 1)).unwrap();
     node.relaunch();
     node.wait_ready();
-    // Without its script the page signs nobody in, and tells the token to no log.
+    // Without its script, the page must not sign in or leak the token to a log.
     browser.open(&format!("{url}at/lb1"));
     browser.write("input[name=token]", "correct-horse\n");
     browser.until("the form is sent", "!document.querySelector('input[name=token]')");

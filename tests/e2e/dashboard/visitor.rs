@@ -1,4 +1,4 @@
-//! Who comes from elsewhere, by phone or by keyboard, and names that are out for harm.
+//! Remote, phone and keyboard access to the dashboard, and escaping of malicious names.
 
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
@@ -16,7 +16,8 @@ use crate::harness::{Need, free_port, run, turn, until};
 const TOKEN: &str = "correct-horse";
 const TAB: &str = "\u{e004}";
 
-/// A node that anybody reaches who has the token, with rules that are named by an enemy.
+/// Starts a node with malicious rule names and a token-protected, remotely reachable admin
+/// listener.
 fn node(backend: &Backend) -> (Node, u16) {
     let any = IpAddr::from([0, 0, 0, 0]);
     let [web, evil] = [free_port(any), free_port(any)];
@@ -28,7 +29,7 @@ fn node(backend: &Backend) -> (Node, u16) {
          rate_limit: {{ type: fixed_window, limit: 1, window: 1m, key: \"header:X-Tenant\" }}\n"
     );
     let mut node = Node::launch_at(Host::here(), "n1", SocketAddr::new(any, free_port(any)), &body);
-    // Such a listener is refused without a token.
+    // A non-loopback admin listener requires a token.
     let token = node.config().with_file_name("token");
     fs::write(&token, TOKEN).unwrap();
     let config = fs::read_to_string(node.config()).unwrap();
@@ -46,7 +47,7 @@ fn a_visitor_signs_in_sees_text_as_text_and_changes_nothing_without_tls() {
     let Some(_turn) = turn(&needs) else { return };
     let backend = Backend::http("b1");
     let (node, evil) = node(&backend);
-    // A client writes into the list of those who are limited.
+    // Get client-controlled text into the list of rate-limited clients.
     for _ in 0..3 {
         let who = "X-Tenant: <script>hacked=2</script>";
         let url = format!("http://127.0.0.1:{evil}/");
@@ -84,7 +85,7 @@ fn a_visitor_signs_in_sees_text_as_text_and_changes_nothing_without_tls() {
     );
     assert_eq!(broken, json!([]));
 
-    // The text that it is, and nothing else.
+    // The name must be rendered as plain text.
     browser.until(
         "the limited client is shown",
         "document.querySelector('#limits').innerText.includes('<script>hacked=2</script>')",
@@ -94,13 +95,13 @@ fn a_visitor_signs_in_sees_text_as_text_and_changes_nothing_without_tls() {
     let harm = "return [typeof hacked, document.querySelectorAll('main img, main script').length]";
     assert_eq!(browser.run(harm), json!(["undefined", 0]));
 
-    // On the node's own machine the same listener takes orders.
+    // The same listener accepts overrides from the node's host.
     let near = browser.open(&format!("http://127.0.0.1:{port}/"));
     browser.write("input[name=token]", &format!("{TOKEN}\n"));
     browser.until("there are buttons", "document.querySelector('#backends summary')");
     browser.click("#backends details:last-child summary");
     browser.until("there are buttons", &format!("{buttons}.length > 0"));
-    // A name with a slash is that of a rule all the same.
+    // A name that contains a slash still identifies a rule.
     browser.click("#backends details:last-child button[data-act=weight]");
     browser.run("document.querySelector('#ask input').value = ''");
     browser.write("#ask input", "7\n");
@@ -109,7 +110,7 @@ fn a_visitor_signs_in_sees_text_as_text_and_changes_nothing_without_tls() {
     browser.until("the question is gone", "!document.querySelector('#ask').open");
 
     keyboard(&browser);
-    // Whom a limit refuses is found in its row.
+    // Filtering by a rejected client finds the row of its limit.
     browser.filter("hacked=2");
     let limits = "document.querySelector('#limits tbody tr')";
     browser.until(

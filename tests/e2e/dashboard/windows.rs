@@ -1,4 +1,4 @@
-//! Many windows of one browser: all show what holds now, and all act.
+//! Many windows in one browser: each shows the current state and can perform actions.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -55,7 +55,7 @@ fn every_window_of_one_browser_is_live_and_acts_whichever_closes_or_hangs() {
     let mut pages: Vec<Page> = (0..WINDOWS).map(open).collect();
     ban(&browser, &pages[0], "192.0.2.1", &pages);
 
-    // The one that began last listens for all.
+    // The most recently opened window holds the stream for all windows.
     browser.close(pages.pop().unwrap());
     ban(&browser, &pages[0], "192.0.2.2", &pages);
 
@@ -66,7 +66,7 @@ fn every_window_of_one_browser_is_live_and_acts_whichever_closes_or_hangs() {
     ban(&browser, &pages[0], "192.0.2.3", &pages);
 }
 
-/// A way to a node on which connections die unnoticed, as behind a firewall that forgets them.
+/// A proxy to a node that can drop connections silently, like a firewall that loses its state.
 struct Way {
     address: SocketAddr,
     /// Connections up to this one are dead.
@@ -90,7 +90,7 @@ impl Way {
                     thread::spawn(move || {
                         let mut part = [0; 16 * 1024];
                         while let Ok(length @ 1..) = from.read(&mut part) {
-                            // What comes goes nowhere, and nobody is told.
+                            // A dead connection discards data without notifying either side.
                             if nth > dead.load(SeqCst) && to.write_all(&part[..length]).is_err() {
                                 break;
                             }

@@ -1,4 +1,4 @@
-//! Backends: the program's own `backend-server` in processes of their own.
+//! Backends that run `tidegate backend-server` in separate processes.
 
 use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
@@ -17,19 +17,19 @@ pub(crate) struct Backend {
 }
 
 impl Backend {
-    /// An HTTP backend on this machine.
+    /// Starts an HTTP backend on this host.
     pub(crate) fn http(name: &str) -> Backend {
         let ip = [127, 0, 0, 1].into();
         Backend::start(Host::here(), SocketAddr::new(ip, free_port(ip)), name, &["--http"])
     }
 
-    /// A TCP backend on this machine that says its name in a line and then echoes.
+    /// Starts a TCP backend on this host that sends its name on one line and then echoes.
     pub(crate) fn echo(name: &str) -> Backend {
         let ip = [127, 0, 0, 1].into();
         Backend::start(Host::here(), SocketAddr::new(ip, free_port(ip)), name, &["--greet"])
     }
 
-    /// Anything anywhere.
+    /// Starts a backend of any kind on any host.
     pub(crate) fn start(
         host: Host,
         listen: SocketAddr,
@@ -50,20 +50,20 @@ impl Backend {
         &self.name
     }
 
-    /// As `kill -9`.
+    /// Kills the backend with SIGKILL.
     pub(crate) fn kill(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 
-    /// Starts it again where it was.
+    /// Restarts the backend on the same address.
     pub(crate) fn restart(&mut self) {
         self.kill();
         self.child = spawn(&self.host, self.listen, &self.name, &self.options);
         self.wait();
     }
 
-    /// Waits until it accepts.
+    /// Waits until the backend accepts connections.
     fn wait(&self) {
         let what = format!("backend {} accepts on {}", self.name, self.listen);
         self.host.inside(|| {
@@ -73,7 +73,7 @@ impl Backend {
         });
     }
 
-    /// Asks it itself, without a node in between.
+    /// Sends a request directly to the backend, bypassing any node.
     pub(crate) fn ask(&self, path: &str) -> Result<String, String> {
         self.host.inside(|| load::ask(self.listen, path))
     }

@@ -1,4 +1,4 @@
-//! Certificates for tests: the program's own, and what openssl makes of the same authority.
+//! Test certificates, issued by `tidegate certs` or by openssl with the same CA.
 
 use std::fs;
 use std::process::Command;
@@ -12,11 +12,11 @@ use super::{binary, run};
 
 const QUICK: Duration = Duration::from_secs(20);
 
-/// A directory of certificates, gone on drop.
+/// A directory of certificates, deleted on drop.
 pub(crate) struct Certs(TempDir);
 
 impl Certs {
-    /// By `tidegate certs`, with a set of a wrong authority in `wrong/`.
+    /// Runs `tidegate certs`. A second set from an unrelated CA goes into `wrong/`.
     pub(crate) fn make() -> Certs {
         let certs = Certs(tempfile::Builder::new().prefix("tidegate-e2e-").tempdir().unwrap());
         let mut command = Command::new(binary());
@@ -25,25 +25,25 @@ impl Certs {
         certs
     }
 
-    /// A file's whole path.
+    /// The full path of a file.
     pub(crate) fn path(&self, name: &str) -> String {
         text(&self.0.path().join(name))
     }
 
-    /// `cert: …, key: …`, as a configuration has it.
+    /// `cert: …, key: …` for a configuration file.
     pub(crate) fn pair(&self, stem: &str) -> String {
         let file = |ending: &str| self.path(&format!("{stem}.{ending}"));
         format!("cert: \"{}\", key: \"{}\"", file("crt"), file("key"))
     }
 
-    /// What a client shows: `-cert … -key …`, as openssl has it.
+    /// The openssl arguments for a client certificate: `-cert … -key …`.
     pub(crate) fn shown(&self, stem: &str) -> [String; 4] {
         let file = |ending: &str| self.path(&format!("{stem}.{ending}"));
         ["-cert".into(), file("crt"), "-key".into(), file("key")]
     }
 
-    /// Has openssl make a certificate, of a server or a client, whose common name is `stem`, with a
-    /// key as `-newkey` takes it. Both files take the place of older ones in one step each.
+    /// Issues a server or client certificate with the common name `stem`. `key` holds the arguments
+    /// of openssl's `-newkey`. Each of the two files is replaced atomically.
     pub(crate) fn issue(&self, stem: &str, key: &[&str], names: &[&str]) {
         let alternative: Vec<String> = names.iter().map(|name| format!("DNS:{name}")).collect();
         let config = format!(
@@ -69,7 +69,7 @@ impl Certs {
         pem(&fs::read_to_string(self.path(&format!("{stem}.crt"))).unwrap_or_default())
     }
 
-    /// Writes a key the way it was written before PKCS#8: PKCS#1 or SEC1.
+    /// Converts a key from PKCS#8 to PKCS#1 or SEC1.
     pub(crate) fn make_traditional(&self, stem: &str) {
         let (key, new) = (self.path(&format!("{stem}.key")), self.path("new.key"));
         let arguments = ["pkey", "-traditional", "-in", &key, "-out", &new];
@@ -85,7 +85,7 @@ impl Certs {
         bundle
     }
 
-    /// Has the authority say that a certificate is good: an OCSP response.
+    /// Creates an OCSP response with the status `good` for a certificate.
     pub(crate) fn staple(&self, stem: &str) -> String {
         let (cert, ca) = (self.path(&format!("{stem}.crt")), self.path("ca.crt"));
         let serial = self.serial(stem);
@@ -100,7 +100,7 @@ impl Certs {
         staple
     }
 
-    /// Has the authority revoke a certificate: it alone is on `ca.crl` from then on.
+    /// Revokes a certificate, which becomes the only entry in `ca.crl`.
     pub(crate) fn revoke(&self, stem: &str) {
         let (serial, index) = (self.serial(stem), self.path("index.txt"));
         let line = format!("R\t491231235959Z\t250101000000Z\t{serial}\tunknown\t/CN={stem}\n");

@@ -1,19 +1,19 @@
-//! Where something runs: this machine, or a network namespace.
+//! Where a process runs: the local host or a network namespace.
 
 use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::thread;
 
-/// A place with network addresses of its own.
+/// A network stack with its own addresses.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Host {
-    /// A namespace's file; `None` is the machine itself.
+    /// The namespace file, or `None` for the local host.
     netns: Option<PathBuf>,
 }
 
 impl Host {
-    /// This machine.
+    /// The local host.
     pub(crate) fn here() -> Host {
         Host::default()
     }
@@ -23,8 +23,8 @@ impl Host {
         Host { netns: Some(file.into()) }
     }
 
-    /// Moves the calling thread there for good: sockets it opens and processes it starts from now
-    /// on are the host's.
+    /// Moves the calling thread into the namespace permanently. Sockets and processes that the
+    /// thread creates afterward belong to this host.
     pub(crate) fn enter(&self) {
         let Some(file) = &self.netns else { return };
         let opened = File::open(file).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
@@ -33,7 +33,7 @@ impl Host {
         assert_eq!(done, 0, "cannot enter {}", file.display());
     }
 
-    /// Does something there.
+    /// Runs `what` in this host's namespace.
     pub(crate) fn inside<T: Send>(&self, what: impl FnOnce() -> T + Send) -> T {
         if self.netns.is_none() {
             return what();

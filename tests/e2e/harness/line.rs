@@ -4,10 +4,10 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// Kept open while things happen, and asked whether it still lives.
+/// A connection that a test keeps open to check that it survives an event.
 pub(crate) struct Line {
     stream: BufReader<TcpStream>,
-    /// Who is at the other end.
+    /// The name of the backend.
     pub(crate) backend: String,
 }
 
@@ -24,7 +24,7 @@ impl Line {
         Ok(line)
     }
 
-    /// Whether what is said comes back.
+    /// Checks that the backend still echoes.
     pub(crate) fn lives(&mut self) -> Result<(), String> {
         self.stream.get_ref().write_all(b"still there?\n").map_err(|error| error.to_string())?;
         let heard = self.hear()?;

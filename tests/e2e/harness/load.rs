@@ -1,4 +1,4 @@
-//! Clients that ask again and again, and a record of every request.
+//! A load generator that records every request.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -9,21 +9,21 @@ use std::time::{Duration, Instant};
 
 use super::host::Host;
 
-/// How long a client waits for anything.
+/// The timeout of each client operation.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// What became of one request.
+/// The outcome of one request.
 #[derive(Clone, Debug)]
 pub(crate) struct Record {
-    /// Which of the load's targets was asked.
+    /// The index of the target.
     pub(crate) target: usize,
-    /// When it began.
+    /// When the request started.
     pub(crate) start: Instant,
-    /// The backend that answered, or what went wrong.
+    /// The name of the backend that responded, or the error.
     pub(crate) result: Result<String, String>,
 }
 
-/// Asks over a fresh connection; the answer is the backend's name.
+/// Sends a request on a new connection and returns the backend's name.
 pub(crate) fn ask(address: SocketAddr, path: &str) -> Result<String, String> {
     let wrong = |what: &str, error: std::io::Error| format!("{what}: {error}");
     let mut stream =
@@ -54,15 +54,15 @@ pub(crate) fn ask(address: SocketAddr, path: &str) -> Result<String, String> {
     Ok(field("x-backend").ok_or("no backend's name")?.to_owned())
 }
 
-/// Clients at work until [`Load::stop`], or until dropped.
+/// Clients that run until [`Load::stop`] or until dropped.
 pub(crate) struct Load {
     over: Arc<AtomicBool>,
     clients: Vec<JoinHandle<Vec<Record>>>,
 }
 
 impl Load {
-    /// `clients` for each target, each asking every `pace` (or as fast as answers come when they
-    /// take longer).
+    /// Starts `clients` clients per target. Each sends a request every `pace`, or back to back if
+    /// responses take longer.
     pub(crate) fn start(targets: &[(Host, SocketAddr)], clients: usize, pace: Duration) -> Load {
         let over = Arc::new(AtomicBool::new(false));
         let client = |target: usize, phase: Duration| {
@@ -83,7 +83,7 @@ impl Load {
         };
         let all = targets.len() * clients;
         let clients = (0..all)
-            // Spread over one pace: a herd of clients would measure the herd.
+            // Stagger the clients over one interval so that they do not arrive in bursts.
             .map(|index| client(index % targets.len(), pace * index as u32 / all as u32))
             .collect();
         Load { over, clients }
@@ -120,22 +120,22 @@ impl Records {
         self.0.iter().filter(|record| record.result.is_ok()).count()
     }
 
-    /// Good answers of one target.
+    /// The number of successful responses from one target.
     pub(crate) fn answered_by(&self, target: usize) -> usize {
         self.0.iter().filter(|record| record.target == target && record.result.is_ok()).count()
     }
 
-    /// Those that began between two moments.
+    /// The requests that started between `from` and `to`.
     pub(crate) fn between(&self, from: Instant, to: Instant) -> impl Iterator<Item = &Record> {
         self.0.iter().filter(move |record| (from..to).contains(&record.start))
     }
 
-    /// Requests that one target's clients began.
+    /// The number of requests sent to one target.
     pub(crate) fn of(&self, target: usize) -> usize {
         self.0.iter().filter(|record| record.target == target).count()
     }
 
-    /// Failures: when after `since`, at which target, what.
+    /// Describes each failure: time after `since`, target and error.
     pub(crate) fn failures(&self, since: Instant) -> Vec<String> {
         let failed = self.0.iter().filter_map(|record| {
             let what = record.result.as_ref().err()?;
@@ -145,7 +145,7 @@ impl Records {
         failed.collect()
     }
 
-    /// Asserts that nobody saw a failure, and that there was load on every target at all.
+    /// Asserts that no request failed and that every target received load.
     #[track_caller]
     pub(crate) fn assert_flawless(&self, since: Instant, targets: usize) {
         let failures = self.failures(since);

@@ -24,7 +24,7 @@ use schedule::{Lane, Turn};
 
 pub(crate) use crate::ports::free_port;
 
-/// The program under test, wherever it is started from.
+/// The path of the binary under test, independent of the working directory.
 pub(crate) fn binary() -> PathBuf {
     let named = std::env::var_os("TIDEGATE_BIN").map(PathBuf::from);
     let path = named.unwrap_or_else(|| PathBuf::from(env!("CARGO_BIN_EXE_tidegate")));
@@ -51,14 +51,14 @@ pub(crate) fn manual() -> Vec<PathBuf> {
     pages
 }
 
-/// What a test may need besides the program.
+/// A requirement of a test, in addition to the binary.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Need {
-    /// To make namespaces and to enter others'.
+    /// Root privileges, to create and enter namespaces.
     Root,
     /// A program on the path, with the Debian package that has it.
     Tool(&'static str, &'static str),
-    /// A docker daemon that answers.
+    /// A reachable Docker daemon.
     Docker,
     /// A [`static_binary`] that runs in an image without a loader.
     StaticBinary,
@@ -81,7 +81,7 @@ impl Need {
         }
     }
 
-    /// What to say when it is not there.
+    /// Returns a message if the requirement is not met.
     fn lacking(self) -> Option<String> {
         match self {
             Need::Root => {
@@ -112,7 +112,7 @@ pub(crate) fn is_installed(tool: &str) -> bool {
     std::env::split_paths(&path).any(|dir| dir.join(tool).is_file())
 }
 
-/// Whether an ELF file asks for no loader (has no PT_INTERP program header).
+/// Whether an ELF file is statically linked (has no PT_INTERP program header).
 fn is_static(file: &Path) -> bool {
     let Ok(elf) = std::fs::read(file) else { return false };
     let number = |at: usize, bytes: usize| -> Option<usize> {
@@ -142,15 +142,15 @@ pub(crate) fn turn(needs: &[Need]) -> Option<Turn> {
     None
 }
 
-/// A line of what was measured, past the test runner's capture.
+/// Prints a measurement, bypassing the test runner's output capture.
 pub(crate) fn report(line: &str) {
     let _ = writeln!(io::stdout(), "    {line}");
 }
 
-/// Asks `state` every few milliseconds until it answers, and how long that took.
+/// Polls `state` every few milliseconds until it yields a value. Also returns the time taken.
 ///
 /// # Panics
-/// When `limit` has passed, with `what`.
+/// After `limit`, with `what` in the message.
 #[track_caller]
 pub(crate) fn until<T>(
     what: &str,
@@ -160,7 +160,7 @@ pub(crate) fn until<T>(
     until_or(limit, state, || what.to_owned())
 }
 
-/// As [`until`], with what can only be `told` when the time is over.
+/// Like [`until`], but calls `told` on timeout to build the message.
 #[track_caller]
 pub(crate) fn until_or<T>(
     limit: Duration,
@@ -177,10 +177,10 @@ pub(crate) fn until_or<T>(
     }
 }
 
-/// Runs a tool to its end.
+/// Runs a tool to completion.
 ///
 /// # Panics
-/// When it cannot be started, fails or takes longer than `limit`, with all it said.
+/// If the tool cannot start, fails or exceeds `limit`. The message includes its output.
 #[track_caller]
 pub(crate) fn run(command: &mut Command, limit: Duration) -> String {
     let shown = format!("{command:?}");
@@ -195,12 +195,12 @@ pub(crate) fn run(command: &mut Command, limit: Duration) -> String {
     said
 }
 
-/// Runs a tool to its end; `None` when it cannot be started or took longer than `limit` and was killed.
+/// Runs a tool to completion. Returns `None` if it cannot start or is killed after `limit`.
 pub(crate) fn try_run(command: &mut Command, limit: Duration) -> Option<Output> {
     try_run_on(command, Stdio::null(), limit)
 }
 
-/// The same, with something to read.
+/// Like `try_run`, with the given standard input.
 pub(crate) fn try_run_on(command: &mut Command, stdin: Stdio, limit: Duration) -> Option<Output> {
     let mut child =
         command.stdin(stdin).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().ok()?;
@@ -224,7 +224,7 @@ pub(crate) fn try_run_on(command: &mut Command, stdin: Stdio, limit: Duration) -
     if let Some(mut pipe) = child.stdout.take() {
         let _ = io::Read::read_to_end(&mut pipe, &mut stdout);
     }
-    // The child is reaped only after the guard is gone, so that its pid cannot be another's by then.
+    // Reap the child only after the guard has exited, so that the guard cannot kill a reused PID.
     let stderr = errors.join().unwrap_or_default();
     drop(done);
     let late = guard.join().unwrap_or(true);
@@ -232,7 +232,7 @@ pub(crate) fn try_run_on(command: &mut Command, stdin: Stdio, limit: Duration) -
     (!late).then_some(Output { status, stdout, stderr })
 }
 
-/// What all threads of a process have used of processors since it started.
+/// The total CPU time of all threads of a process.
 pub(crate) fn cpu_time(pid: u32) -> Duration {
     let mut clock = 0;
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
@@ -245,7 +245,7 @@ pub(crate) fn cpu_time(pid: u32) -> Duration {
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
-/// Sends a signal; a process that is gone already is no fault.
+/// Sends a signal. It is not an error if the process has already exited.
 pub(crate) fn signal(pid: u32, signal: i32) {
     // SAFETY: kill takes plain numbers; a pid that is gone gives an error, which is fine here.
     unsafe { libc::kill(pid as libc::pid_t, signal) };

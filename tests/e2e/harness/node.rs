@@ -1,5 +1,5 @@
-//! Nodes: `tidegate run` in processes of their own, each with a configuration in a directory of its
-//! own, asked through its admin listener.
+//! Nodes that run `tidegate run` in separate processes. Each has its own configuration directory
+//! and is queried through its admin listener.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -16,7 +16,7 @@ use tempfile::TempDir;
 use super::host::Host;
 use super::{binary, cpu_time, free_port, signal, until};
 
-/// How long a node may take to be ready, or a test to wait for anything that has no promise of its own.
+/// The default timeout, for node startup and for any wait without a specific bound.
 pub(crate) const SOON: Duration = Duration::from_secs(10);
 
 /// A running node, killed on drop; when a test fails, its log is shown.
@@ -30,8 +30,7 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    /// Starts a node with the given rules, cluster and whatever else (all but `admin`), and waits
-    /// until it is ready.
+    /// Starts a node and waits until it is ready. `body` is the configuration without `admin`.
     pub(crate) fn start(host: Host, name: &str, body: &str) -> Node {
         let node = Node::launch(host, name, body);
         node.wait_ready();
@@ -45,7 +44,7 @@ impl Node {
         Node::launch_at(host, name, admin, body)
     }
 
-    /// The same with an admin listener at a place of its own.
+    /// Like `launch`, with the admin listener at `admin`.
     pub(crate) fn launch_at(host: Host, name: &str, admin: SocketAddr, body: &str) -> Node {
         let directory = tempfile::Builder::new().prefix("tidegate-e2e-").tempdir().unwrap();
         let config = directory.path().join("lb.yaml");
@@ -54,12 +53,12 @@ impl Node {
         Node { child, host, name: name.into(), directory, admin, body: body.into() }
     }
 
-    /// The configuration's file.
+    /// The path of the configuration file.
     pub(crate) fn config(&self) -> PathBuf {
         self.directory.path().join("lb.yaml")
     }
 
-    /// What it was last told, without `admin`.
+    /// The last configuration written, without `admin`.
     pub(crate) fn body(&self) -> &str {
         &self.body
     }
@@ -70,7 +69,7 @@ impl Node {
         fs::write(self.config(), with_admin(self.admin, body)).unwrap();
     }
 
-    /// Puts a new file in the old one's place by rename, as editors do.
+    /// Replaces the configuration file by rename, as editors do.
     pub(crate) fn replace(&mut self, body: &str) {
         self.body = body.into();
         let new = self.directory.path().join(".lb.yaml.new");
@@ -82,7 +81,7 @@ impl Node {
         signal(self.child.id(), number);
     }
 
-    /// As `kill -9`, and reaped.
+    /// Kills the process with SIGKILL and reaps it.
     pub(crate) fn kill(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -94,7 +93,7 @@ impl Node {
         self.child = spawn(&self.host, &self.directory);
     }
 
-    /// Waits until it has ended.
+    /// Waits for the process to exit.
     #[track_caller]
     pub(crate) fn wait_exit(&mut self, limit: Duration) -> (ExitStatus, Duration) {
         let what = format!("{} ends", self.name);
@@ -108,34 +107,34 @@ impl Node {
         until(&what, SOON, || (self.get("/readyz")?.0 == 200).then_some(())).1
     }
 
-    /// Asks the admin listener: status and body; `None` when it does not answer.
+    /// Returns the status and body from the admin listener, or `None` if it does not respond.
     pub(crate) fn get(&self, path: &str) -> Option<(u16, String)> {
         self.host.inside(|| get(self.admin, path))
     }
 
-    /// A view of the admin listener; [`Value::Null`] when it does not answer.
+    /// Fetches an admin API view. Returns [`Value::Null`] if the node does not respond.
     pub(crate) fn view(&self, name: &str) -> Value {
         view(&self.host, self.admin, name)
     }
 
-    /// Every member's state by name, as this node sees it; empty when it does not answer.
+    /// Each member's state by name, as this node sees it. Empty if the node does not respond.
     pub(crate) fn members(&self) -> BTreeMap<String, String> {
         members(&self.view("members"))
     }
 
-    /// Whether this node sees exactly these members alive, whoever else it remembers.
+    /// Whether this node sees exactly these members alive. Members in other states are ignored.
     pub(crate) fn sees_alive(&self, names: &[&str]) -> bool {
         let members = self.members();
         members.values().filter(|state| *state == "alive").count() == names.len()
             && names.iter().all(|name| members.get(*name).is_some_and(|state| state == "alive"))
     }
 
-    /// What it says of a member.
+    /// A member's state, as this node sees it.
     pub(crate) fn sees(&self, name: &str) -> String {
         self.members().get(name).cloned().unwrap_or_default()
     }
 
-    /// One metric's value: the sum of all its lines whose labels hold every given `key="value"`.
+    /// The sum of a metric's series that have all of the given `key="value"` labels.
     pub(crate) fn metric(&self, name: &str, labels: &[&str]) -> Option<f64> {
         let (_, text) = self.get("/metrics")?;
         let values = text.lines().filter_map(|line| {
@@ -149,12 +148,12 @@ impl Node {
         (!values.is_empty()).then(|| values.iter().sum())
     }
 
-    /// What all its threads have used of processors since it started.
+    /// The total CPU time of the process.
     pub(crate) fn cpu_time(&self) -> Duration {
         cpu_time(self.child.id())
     }
 
-    /// How its threads of this name are scheduled: their nice value, once each.
+    /// The distinct nice values of the threads with this name.
     pub(crate) fn nice_of(&self, thread: &str) -> Vec<i32> {
         let tasks = fs::read_dir(format!("/proc/{}/task", self.child.id())).unwrap();
         let stats =
@@ -207,7 +206,7 @@ fn spawn(host: &Host, directory: &TempDir) -> Child {
     })
 }
 
-/// One view of a node that is asked from inside its host.
+/// Fetches an admin API view from inside the node's network namespace.
 pub(crate) fn view(host: &Host, admin: SocketAddr, name: &str) -> Value {
     let answer = host.inside(|| get(admin, &format!("/api/v1/{name}")));
     let Some((200, body)) = answer else { return Value::Null };
@@ -221,9 +220,9 @@ pub(crate) fn members(view: &Value) -> BTreeMap<String, String> {
     members.map(|member| (text(&member["name"]), text(&member["state"]))).collect()
 }
 
-/// Asks over HTTP: status and body.
+/// Sends an HTTP GET request and returns the status and body.
 pub(crate) fn get(address: SocketAddr, path: &str) -> Option<(u16, String)> {
-    // A frozen node accepts and says nothing.
+    // A frozen node accepts connections but never responds.
     let patience = Duration::from_secs(2);
     let mut stream = TcpStream::connect_timeout(&address, patience).ok()?;
     stream.set_read_timeout(Some(patience)).ok()?;

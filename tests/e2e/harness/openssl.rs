@@ -1,4 +1,4 @@
-//! `openssl s_client`: one handshake, one HTTP request, and what was said about it.
+//! Runs `openssl s_client` for one handshake and one HTTP request, and parses its output.
 
 use std::io::{Seek, Write};
 use std::net::SocketAddr;
@@ -10,12 +10,12 @@ use super::try_run_on;
 
 const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
 
-/// All that openssl said.
+/// The complete output of openssl.
 #[derive(Debug)]
 pub(crate) struct Shaken(pub(crate) String);
 
-/// Connects with more arguments of `openssl s_client`, asks for `/` and hears the answer out. The
-/// server's certificate must come from the authority of `certs`.
+/// Connects with additional `openssl s_client` arguments, requests `/` and reads the full response.
+/// The server certificate must be issued by the CA of `certs`.
 #[track_caller]
 pub(crate) fn shake(certs: &Certs, address: SocketAddr, arguments: &[&str]) -> Shaken {
     let mut request = tempfile::tempfile().unwrap();
@@ -31,7 +31,7 @@ pub(crate) fn shake(certs: &Certs, address: SocketAddr, arguments: &[&str]) -> S
 }
 
 impl Shaken {
-    /// The backend that answered.
+    /// The backend that responded.
     pub(crate) fn backend(&self) -> Option<&str> {
         self.field("Reply from upstream ")
     }
@@ -41,23 +41,23 @@ impl Shaken {
         self.0.lines().find_map(|line| line.trim().strip_prefix(name)).map(str::trim)
     }
 
-    /// The number of the alert that ended it.
+    /// The number of the TLS alert that ended the connection.
     pub(crate) fn alert(&self) -> Option<u8> {
         let (_, number) = self.0.split_once("SSL alert number ")?;
         number.lines().next()?.trim().parse().ok()
     }
 
-    /// Whether a session went on that had begun before.
+    /// Whether an earlier session was resumed.
     pub(crate) fn resumed(&self) -> bool {
         self.0.lines().any(|line| line.starts_with("Reused, "))
     }
 
-    /// The certificate that was shown, PEM.
+    /// The server certificate, in PEM format.
     pub(crate) fn certificate(&self) -> Option<String> {
         pem(&self.0)
     }
 
-    /// Asserts that the handshake was done and that `backend` answered.
+    /// Asserts that the handshake completed and that `backend` responded.
     #[track_caller]
     pub(crate) fn assert_answered(&self, backend: &str) {
         assert!(self.0.contains("Verify return code: 0 (ok)"), "{}", self.0);

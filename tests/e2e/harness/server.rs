@@ -1,4 +1,4 @@
-//! Servers that others wrote, in processes of their own.
+//! Third-party servers in separate processes.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
 use std::path::Path;
@@ -18,7 +18,7 @@ pub(crate) const HAPROXY: Need = Need::Tool("haproxy", "haproxy");
 
 const STREAM_MODULE: &str = "/usr/lib/nginx/modules/ngx_stream_module.so";
 
-/// A foreign server, killed on drop; when a test fails, what it wrote is shown.
+/// A third-party server, killed on drop. Its output is printed if the test fails.
 pub(crate) struct Server {
     child: Child,
     pub(crate) address: SocketAddr,
@@ -26,7 +26,7 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// Starts a program that is to listen on loopback; `arguments` take the port.
+    /// Starts a program that listens on loopback. `arguments` receives the port.
     pub(crate) fn start(program: &str, arguments: impl FnOnce(&str) -> Vec<String>) -> Server {
         let address = loopback();
         let arguments = arguments(&address.port().to_string());
@@ -77,7 +77,7 @@ impl Server {
         Server::launch(command, address, directory)
     }
 
-    /// Anything that is to listen on `address`, with a directory of its own.
+    /// Starts any command that listens on `address`, with its own directory.
     pub(crate) fn launch(mut command: Command, address: SocketAddr, directory: TempDir) -> Server {
         let program = command.get_program().to_string_lossy().into_owned();
         let said = fs::File::create(directory.path().join("said")).unwrap();
@@ -96,12 +96,12 @@ impl Server {
         server
     }
 
-    /// Its process.
+    /// The process ID.
     pub(crate) fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// All that it has written.
+    /// The server's output so far.
     pub(crate) fn said(&self) -> String {
         let read = |name: &str| fs::read_to_string(self.directory.path().join(name));
         ["said", "log"].map(|name| read(name).unwrap_or_default()).concat()
@@ -126,12 +126,12 @@ fn in_directory(directory: &TempDir, name: &str) -> String {
     text(&directory.path().join(name))
 }
 
-/// A path as arguments and configurations have it.
+/// Formats a path for arguments and configuration files.
 pub(crate) fn text(path: &Path) -> String {
     path.to_str().expect("a path of ASCII").to_owned()
 }
 
-/// A free address on this machine.
+/// A free loopback address.
 pub(crate) fn loopback() -> SocketAddr {
     let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
     SocketAddr::new(ip, free_port(ip))

@@ -1,4 +1,4 @@
-//! Programs in a terminal of their own.
+//! Runs programs in a pseudoterminal.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -12,7 +12,7 @@ use std::thread;
 /// A terminal and the program in it, which is killed on drop.
 pub(crate) struct Terminal {
     pub(crate) child: Child,
-    /// The side of the person.
+    /// The master side of the pseudoterminal.
     side: File,
     written: Arc<Mutex<Vec<u8>>>,
 }
@@ -42,7 +42,7 @@ impl Terminal {
             });
         }
         let child = command.spawn().unwrap();
-        // `command` holds the inner side, without whose end the outer one never ends.
+        // `command` holds the slave side, which must close before the master side can reach EOF.
         command.stdin(std::process::Stdio::null()).stdout(std::process::Stdio::null());
         command.stderr(std::process::Stdio::null());
         let written = Arc::new(Mutex::new(Vec::new()));
@@ -66,7 +66,7 @@ impl Terminal {
         self.side.write_all(keys.as_bytes()).unwrap();
     }
 
-    /// Whether lines are edited and shown by the kernel, as a shell leaves it to.
+    /// Whether the terminal is in canonical mode with echo, as a shell expects.
     pub(crate) fn is_cooked(&self) -> bool {
         // SAFETY: all zeros is a valid termios, which the call fills in.
         let settings = unsafe {

@@ -1,4 +1,4 @@
-//! A TLS client in this very process, for load and for time.
+//! An in-process TLS client for load and latency tests.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -16,11 +16,11 @@ use super::certs::Certs;
 
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Trusts one authority, calls everybody `localhost`, and never resumes.
+/// Trusts one CA, always uses the server name `localhost`, and never resumes a session.
 #[derive(Clone)]
 pub(crate) struct TlsClient(Arc<ClientConfig>);
 
-/// A connection to an HTTP backend, kept open while things happen.
+/// A persistent TLS connection to an HTTP backend.
 pub(crate) struct TlsLine(StreamOwned<ClientConnection, TcpStream>);
 
 impl TlsClient {
@@ -37,7 +37,8 @@ impl TlsClient {
         TlsClient(Arc::new(config))
     }
 
-    /// Connects, shakes hands and asks once; and how long it took until the answer was there.
+    /// Connects, completes the handshake and sends one request. Also returns the time to the
+    /// response.
     pub(crate) fn open(&self, address: SocketAddr) -> Result<(TlsLine, Duration), String> {
         let start = Instant::now();
         let mut line = TlsLine(self.connect(address)?);
@@ -45,7 +46,7 @@ impl TlsClient {
         Ok((line, start.elapsed()))
     }
 
-    /// Connects. The handshake comes with the first bytes.
+    /// Connects. The handshake runs on first use.
     pub(crate) fn connect(
         &self,
         address: SocketAddr,
@@ -60,8 +61,8 @@ impl TlsClient {
         Ok(StreamOwned::new(conn, stream))
     }
 
-    /// What `work` gives, while `clients` of these open connections one after the other. How many they
-    /// opened; all that went wrong.
+    /// Runs `work` while `clients` clients open connections in a loop. Returns the result of
+    /// `work`, the number of connections and all errors.
     pub(crate) fn load<T>(
         &self,
         address: SocketAddr,
@@ -90,7 +91,7 @@ impl TlsClient {
     }
 }
 
-/// Ends the load also when the work panics, or the scope would wait for ever.
+/// Stops the load even if the work panics. Otherwise the thread scope would never end.
 struct Ended<'a>(&'a AtomicBool);
 
 impl Drop for Ended<'_> {
@@ -100,7 +101,7 @@ impl Drop for Ended<'_> {
 }
 
 impl TlsLine {
-    /// Whether the backend still answers.
+    /// Checks that the backend still responds.
     pub(crate) fn lives(&mut self) -> Result<(), String> {
         self.0
             .write_all(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n")

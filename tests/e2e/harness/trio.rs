@@ -15,26 +15,26 @@ use super::{free_port, until};
 /// The nodes' names, in order.
 pub(crate) const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 
-/// A whole small cluster.
+/// A three-node cluster with its backends.
 pub(crate) struct Trio {
     pub(crate) nodes: Vec<Node>,
     pub(crate) backends: Vec<Backend>,
     /// Where each node's rule `web` listens.
     pub(crate) web: Vec<SocketAddr>,
-    /// Holds the keys of gossip, unless it is plaintext.
+    /// Holds the gossip keys, unless gossip is plaintext.
     _keys: Option<TempDir>,
 }
 
 impl Trio {
-    /// Starts all and waits until every node sees three members alive. `extra` are more keys of the
-    /// rule, one a line. Gossip is sealed.
+    /// Starts a cluster with encrypted gossip and waits until every node sees three members alive.
+    /// `extra` holds additional rule settings, one per line.
     pub(crate) fn start(extra: &[&str]) -> Trio {
         let keys = tempfile::tempdir().unwrap();
         keys::generate(&keys.path().join("cluster.keys")).unwrap();
         Trio::keyed(extra, Some(keys))
     }
 
-    /// The same with plaintext gossip.
+    /// Like `start`, with plaintext gossip.
     pub(crate) fn plaintext(extra: &[&str]) -> Trio {
         Trio::keyed(extra, None)
     }
@@ -89,7 +89,8 @@ impl Trio {
         until("all three see three alive", limit, whole).1
     }
 
-    /// Four clients on each of these nodes' rule `web`, each asking fifty times a second.
+    /// Starts four clients on the `web` rule of each of these nodes, each at 50 requests per
+    /// second.
     pub(crate) fn load(&self, nodes: &[usize]) -> Load {
         let targets: Vec<_> = nodes.iter().map(|i| (Host::here(), self.web[*i])).collect();
         Load::start(&targets, 4, Duration::from_millis(20))
