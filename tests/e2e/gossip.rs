@@ -16,7 +16,7 @@ use crate::harness::{report, turn, until};
 
 /// Maximum gossip traffic of an idle node, in bytes per second.
 const IDLE: f64 = 1000.0;
-/// Forged datagrams per second. The next constant is the fraction of a core that they may cost.
+/// Forged datagrams per second. Handling them may use at most the fraction `COST` of a core.
 const FLOOD: u32 = 2000;
 const COST: f64 = 0.05;
 const SECONDS: u32 = 10;

@@ -1,5 +1,5 @@
-//! The routing example of the manual as it stands there, on two nodes that are a cluster, asked by curl. Only
-//! addresses and the place of the certificate are put in.
+//! Runs the manual's routing example on a two-node cluster, with curl as the client. Only the
+//! addresses and the certificate path are substituted.
 
 mod auth;
 mod compression;
@@ -22,7 +22,7 @@ use crate::pages::example_with;
 use crate::ports::free_port_at;
 
 const CURL: Need = Need::Tool("curl", "curl");
-/// Where clients come from: limits count by address.
+/// The source address of clients. Rate limits are keyed by address.
 const CLIENT: &str = "127.0.0.9";
 
 /// The example's nodes, on 127.0.0.1 and 127.0.0.2, and the servers behind them.
@@ -49,7 +49,7 @@ impl Site {
             };
             put("0.0.0.0:8443", format!("{}:{https}", ips[at]));
             put("0.0.0.0:8080", format!("{}:{http}", ips[at]));
-            // Where plain HTTP is sent to.
+            // The redirect target for plain HTTP.
             put(":8443", format!(":{https}"));
             put("certs/site.crt", certs.path("server.crt"));
             put("certs/site.key", certs.path("server.key"));
@@ -80,7 +80,7 @@ impl Site {
         site
     }
 
-    /// What curl says that `client` gets from node `at`.
+    /// The output of curl for a request from `client` to node `at`.
     #[track_caller]
     fn curl(&self, at: usize, client: &str, arguments: &[&str]) -> String {
         let mut curl = Command::new("curl");
@@ -96,7 +96,7 @@ impl Site {
         format!("https://localhost:{}{path}", self.https)
     }
 
-    /// The access log's line about the only request for `path`.
+    /// The access log entry of the only request for `path`.
     #[track_caller]
     fn logged(&self, at: usize, path: &str) -> Value {
         let line = || {
@@ -108,7 +108,7 @@ impl Site {
     }
 }
 
-/// Milliseconds since the minute began by the wall clock, as windows do.
+/// Milliseconds since the start of the wall-clock minute, to which rate limit windows are aligned.
 fn into_the_minute() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
     (now.as_millis() % 60_000) as u64
@@ -171,7 +171,7 @@ fn the_example_of_the_page_routes_redirects_and_tells_the_latency() {
 fn the_limit_of_the_page_holds_for_both_nodes_together_and_says_when_to_come_again() {
     let Some(_turn) = turn(&[CURL]) else { return };
     let site = Site::start();
-    // Windows begin with the minute, and all must come within one.
+    // Windows start on the minute, and all requests must fall into one window.
     until("a minute with time left", Duration::from_secs(11), || {
         (into_the_minute() < 50_000).then_some(())
     });
@@ -193,7 +193,7 @@ fn the_limit_of_the_page_holds_for_both_nodes_together_and_says_when_to_come_aga
         assert!((soonest..=latest).contains(&told), "{told} is not {soonest} to {latest}");
         assert_eq!(site.logged(at, "/apiA/more")["reason"], "rate_limited");
     }
-    // Others have a hundred of their own.
+    // Each other client has its own limit of 100.
     let said = site.curl(0, "127.0.0.8", &[&site.url("/apiA")]);
     assert!(said.starts_with("Reply from upstream a"), "{said}");
 }

@@ -1,5 +1,4 @@
-//! HTTP through a rule that reads requests, with programs that others wrote as clients and as
-//! backends, and under load while things happen to the nodes.
+//! HTTP rules with third-party clients and backends, and under load while nodes reload or fail.
 
 mod backends;
 mod breaker;
@@ -17,8 +16,8 @@ use std::net::SocketAddr;
 use crate::harness::node::Node;
 use crate::tls;
 
-/// A node with one rule `web` that reads requests and has these keys, one a line, and where it
-/// listens.
+/// Starts a node with one HTTP rule `web` and these settings, one per line. Also returns the rule's
+/// address.
 fn node(backends: &[SocketAddr], keys: &[&str]) -> (Node, SocketAddr) {
     tls::node(backends, &[&["protocol: http"][..], keys].concat())
 }

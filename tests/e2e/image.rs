@@ -1,5 +1,5 @@
-//! The published Dockerfile, unmodified, built on a base image that is made here when none can be
-//! pulled (tests/e2e/base-images).
+//! Builds the published Dockerfile unmodified. If the base image cannot be pulled, it is built
+//! locally from tests/e2e/base-images.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
@@ -11,7 +11,7 @@ use crate::harness::{Need, report, repository, run, turn, until};
 const IMAGE: &str = "tidegate:e2e-multistage";
 const CONTAINER: &str = "tidegate-e2e-multistage";
 
-/// Container and image, gone on drop. (The layers stay in the builder's cache.)
+/// Removes the container and image on drop. The layers stay in the build cache.
 struct Built;
 
 impl Drop for Built {
@@ -45,7 +45,7 @@ fn the_dockerfile_gives_a_small_image_that_runs_as_nobody_and_is_healthy() {
     );
     let size: u64 =
         docker(&["image", "inspect", "--format", "{{.Size}}", IMAGE], 20).trim().parse().unwrap();
-    // What a registry keeps and a pull transfers: layers are compressed there.
+    // Registries store and transfer compressed layers, so measure the compressed size.
     let packed = format!("docker save {IMAGE} | gzip | wc --bytes");
     let packed = run(Command::new("sh").args(["-c", &packed]), Duration::from_secs(60));
     let packed: u64 = packed.trim().parse().unwrap();
@@ -62,7 +62,7 @@ fn the_dockerfile_gives_a_small_image_that_runs_as_nobody_and_is_healthy() {
     assert_eq!(docker(&["image", "inspect", "--format", title, IMAGE], 20).trim(), "tidegate");
     assert!(docker(&["run", "--rm", IMAGE, "--version"], 30).starts_with("tidegate "));
 
-    // Backends with public certificates are believed: without any authority there is a warning.
+    // The image must trust public CAs for backends. Without any CA, the node logs a warning.
     let dir = tempfile::tempdir().unwrap();
     let rule = "{ name: out, listen: 8080, backends: [\"app.example:443\"], backend_tls: {} }";
     std::fs::write(dir.path().join("lb.yaml"), format!("rules: [{rule}]\n")).unwrap();
@@ -72,7 +72,7 @@ fn the_dockerfile_gives_a_small_image_that_runs_as_nobody_and_is_healthy() {
     let said = docker(&[&run[..], &["check", "--config", "/etc/tidegate/lb.yaml"]].concat(), 30);
     assert!(said.contains("0 warnings"), "{said}");
 
-    // Nothing is published and no backend is there: the node is ready all the same.
+    // The node becomes ready even without published ports or backends.
     let configs = format!("{}:/etc/tidegate:ro", repository().join("cluster-configs").display());
     let config = "/etc/tidegate/single.yaml";
     let begin =

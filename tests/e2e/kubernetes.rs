@@ -1,5 +1,5 @@
-//! deploy/kubernetes as its pods live: containers with the arguments, the rights and the files of the
-//! StatefulSet, and one name that has the addresses of all.
+//! Simulates the pods of deploy/kubernetes: containers with the StatefulSet's arguments,
+//! permissions and files, and one DNS name that resolves to all of them.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
@@ -20,13 +20,13 @@ use crate::harness::{Need, load, report, repository, run, turn, until};
 
 const NETWORK: &str = "tidegate-e2e-pods";
 const BACKEND: &str = "tidegate-e2e-app";
-/// Whom the manifest has the pods run as.
+/// The user ID of the pods in the manifest.
 const USER: u32 = 65532;
 const PODS: [&str; 3] = ["tidegate-0", "tidegate-1", "tidegate-2"];
 
-/// Containers by the names of their pods, on a network of their own; all go on drop.
+/// Containers named after their pods, on a private network. All are removed on drop.
 struct Pods {
-    /// `etc` for all, and a `state` for each.
+    /// Holds a shared `etc` directory and one `state` directory per pod.
     directory: TempDir,
     arguments: Vec<String>,
 }
@@ -35,7 +35,7 @@ impl Pods {
     fn new() -> Pods {
         image();
         let pods = Pods { directory: directory(), arguments: arguments() };
-        // What a run that was killed may have left.
+        // Clean up after a previous run that was killed.
         pods.clear();
         docker(&["network", "create", "--subnet", "10.213.77.0/24", NETWORK]);
         let web = ["--network-alias", "web-headless.default.svc.cluster.local", "tidegate:local"];
@@ -48,7 +48,7 @@ impl Pods {
         fs::write(etc.join("lb.yaml"), configuration()).unwrap();
         fs::write(etc.join("token"), "secret\n").unwrap();
         keys::generate(&etc.join("cluster.keys")).unwrap();
-        // As Kubernetes mounts them for `fsGroup`.
+        // Match the permissions that Kubernetes sets for `fsGroup`.
         for file in fs::read_dir(&etc).unwrap().map(|file| file.unwrap().path()) {
             chown(&file, Some(0), Some(USER)).unwrap();
             fs::set_permissions(&file, Permissions::from_mode(0o440)).unwrap();
@@ -63,7 +63,7 @@ impl Pods {
         self.directory.path().join(name)
     }
 
-    /// Starts a pod at 10.213.77.`last`, with the state that it left.
+    /// Starts a pod at 10.213.77.`last`, with its previous state directory.
     fn start(&self, pod: &str, last: u8) {
         let state = self.path(pod);
         fs::create_dir_all(&state).unwrap();
@@ -138,7 +138,7 @@ fn arguments() -> Vec<String> {
     all.map(|argument| argument.as_str().unwrap().to_owned()).collect()
 }
 
-/// That of the pods, with a shorter drain.
+/// The pods' configuration, with a shorter drain.
 fn configuration() -> String {
     let text = manifest("config.yaml")["data"]["lb.yaml"].as_str().unwrap().to_owned();
     assert!(text.contains("drain_delay: 10s"));
@@ -167,14 +167,14 @@ fn pods_find_each_other_by_one_name_whatever_their_addresses() {
     );
     assert_eq!(code("/metrics"), Some(401), "and nobody else without the token");
 
-    // All at once, and nobody is where the others remember it.
+    // Restart all pods together, each at an address that the others do not know.
     docker(&[&["rm", "--force"][..], &PODS].concat());
     for (pod, last) in PODS.into_iter().zip(20..) {
         pods.start(pod, last);
     }
     let moved = pods.wait_whole([20, 21, 22]);
 
-    // An update: the last pod first, each when the one before is back, with nothing of its old state.
+    // Rolling update: replace one pod at a time, starting with the last, and discard its state.
     let mut at = [20, 21, 22];
     for index in [2, 1, 0] {
         docker(&["stop", "--time", "60", PODS[index]]);

@@ -1,4 +1,4 @@
-//! A limit of the whole cluster, and real connections against it.
+//! Cluster-wide rate limits, tested with real connections.
 
 mod arrivals;
 mod bars;
@@ -45,7 +45,7 @@ fn three_nodes_admit_together_what_the_limit_says() {
     ));
     assert!(records.len() as f64 > 2.5 * expected, "offered only {}", records.len());
     assert!((admitted / expected - 1.0).abs() <= 0.10, "admitted {admitted}, not {expected:.0}");
-    // What was refused was closed in order: no reset, nothing half answered.
+    // Rejected connections must close cleanly, with no reset or partial response.
     let odd: Vec<String> = records
         .failures(start)
         .into_iter()
@@ -53,7 +53,7 @@ fn three_nodes_admit_together_what_the_limit_says() {
         .collect();
     assert!(odd.is_empty(), "{} refused otherwise: {:?}", odd.len(), odd.first());
 
-    // The nodes' own count is the clients'.
+    // The nodes' counters must match the clients' counts.
     let (counts, _) = until("the nodes have counted all", Duration::from_secs(2), || {
         let count = |field: &str| -> u64 {
             let of = |view: serde_json::Value| view["limits"][0][field].as_u64().unwrap_or(0);
@@ -83,14 +83,14 @@ fn a_limit_of_the_node_is_each_nodes_own() {
     }
 }
 
-/// The bounds for three real nodes: steady ±2 %, a second at most 15 % above, nobody refused at
-/// four fifths of the limit.
+/// Accuracy bounds for three real nodes: ±2% in steady state, at most 15% over the limit in any
+/// second, and no rejections at 80% of the limit.
 #[test]
 #[ignore = "needs root, iproute2 and iptables: run with cargo test --test e2e -- --ignored"]
 fn three_nodes_hold_the_limit() {
     let Some(_turn) = turn(&NEEDS) else { return };
     let mut field = Field::start(3, &[WEB]);
-    // Root may: so the gossip of all runs before their connections.
+    // As root, each node can give gossip a higher priority than connections.
     assert!(field.nodes.iter().all(|node| node.nice_of("gossip") == [-19]));
     let (steady, run) = field.steady();
     let worst = bars::worst_window(&run.tries, WEB.limit, Duration::from_secs(1));
@@ -120,8 +120,8 @@ fn three_nodes_hold_the_limit() {
     }
 }
 
-/// And when nodes are killed, the owner of the key among them: ten seconds at most 5 % above at twice
-/// the limit, and at most 1 % refused below it.
+/// Bounds while nodes are killed, including the key's owner: at most 5% over the limit in 10 s at
+/// twice the limit, and at most 1% rejected below the limit.
 #[test]
 #[ignore = "needs root, iproute2 and iptables: run with cargo test --test e2e -- --ignored"]
 fn the_death_of_any_node_neither_opens_nor_closes_the_limit() {

@@ -1,4 +1,4 @@
-//! deploy/prometheus and deploy/grafana before a real Prometheus.
+//! Tests deploy/prometheus and deploy/grafana against a real Prometheus.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -30,8 +30,7 @@ fn the_alerts_fire_when_they_should_and_let_people_sleep() {
     }
 }
 
-/// Rules besides the trio's own, so that there is something to show on every panel: routes, answers of
-/// every class, and a certificate.
+/// Additional rules that give every panel data: routes, every status class and a certificate.
 fn more_rules(certs: &Certs, ports: [u16; 2], backend: &str) -> String {
     let [site, tls] = ports;
     format!(
@@ -83,7 +82,7 @@ fn every_panel_of_the_board_shows_something_of_three_nodes() {
     let board: Value = serde_json::from_str(&board).unwrap();
     let panels = board["panels"].as_array().unwrap();
     let targets = panels.iter().flat_map(|panel| panel["targets"].as_array().into_iter().flatten());
-    // As the board has it when all nodes and all rules are chosen.
+    // The dashboard's variable values when all nodes and rules are selected.
     let chosen =
         [("$__rate_interval", "3s"), ("$job", "tidegate"), ("$node", ".*"), ("$rule", ".*")];
     let mut waiting: Vec<String> = targets
@@ -110,7 +109,7 @@ fn every_panel_of_the_board_shows_something_of_three_nodes() {
         assert!(!late, "nothing is shown of:\n{}", waiting.join("\n"));
         for (site, web) in sites.iter().zip(&trio.web) {
             let _ = (load::ask(*site, "/app"), load::ask(*site, "/ill"));
-            // More than the limit lets in.
+            // Exceed the rate limit.
             (0..20).for_each(|_| drop(load::ask(*web, "/")));
         }
         waiting.retain(|expression| !shown(expression));

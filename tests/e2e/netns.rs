@@ -1,6 +1,6 @@
-//! The steps of deploy/vm/README.md, with its own file and its own addresses, on hosts that are
-//! network namespaces: each has one veth to a bridge that stands in a namespace of its own.
-//! (In the machine's namespace docker's rules may keep a bridge from passing anything.)
+//! Follows deploy/vm/README.md with its configuration file and addresses, using network namespaces
+//! as hosts. Each host has one veth link to a bridge. The bridge has its own namespace, because
+//! Docker's firewall rules may block bridged traffic in the root namespace.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -23,20 +23,20 @@ const NEEDS: [Need; 4] = [
 
 /// The namespace of the bridge, and the prefix of the hosts' namespaces.
 const BRIDGE: &str = "tge2e-lan";
-/// A killed or cut-off node is shown as failed within this.
+/// Maximum time until a killed or partitioned node is reported as failed.
 const DETECTED: Duration = Duration::from_secs(5);
-/// Two halves that can hear each other again are one cluster within this: a node asks its seeds and
-/// those it has lost again and again, with pauses.
+/// Maximum time until the cluster merges after a partition heals. Nodes periodically retry their
+/// seeds and lost members.
 const HEALED: Duration = Duration::from_secs(15);
 
-/// Hosts on one network; all namespaces go on drop.
+/// Hosts on one network. All namespaces are deleted on drop.
 struct Lan {
     hosts: Vec<String>,
 }
 
 impl Lan {
     fn new() -> Lan {
-        // What a run that was killed may have left.
+        // Clean up after a previous run that was killed.
         let lan = Lan { hosts: Vec::new() };
         lan.clear();
         ip(&["netns", "add", BRIDGE]);
@@ -52,7 +52,8 @@ impl Lan {
         ip(&["netns", "add", &name]);
         self.hosts.push(name.clone());
         ip(&["-n", &name, "link", "set", "lo", "up"]);
-        // The far end is born in the bridge's namespace: the machine's own sees neither.
+        // Create the peer in the bridge's namespace, so that neither end appears in the root
+        // namespace.
         ip(&[
             "link", "add", &near, "netns", &name, "type", "veth", "peer", "name", &far, "netns",
             BRIDGE,
@@ -91,14 +92,14 @@ fn ip(arguments: &[&str]) {
     run(Command::new("ip").args(arguments), SOON);
 }
 
-/// The page's file for one node: the three lines that differ are set.
+/// The README's configuration file, with the three node-specific lines filled in.
 fn configuration(name: &str, address: &str, peers: &str) -> String {
     let text = fs::read_to_string(repository().join("deploy/vm/lb.yaml")).unwrap();
     let lines = text.lines().map(|line| match line.split_once(':') {
         Some(("  advertise_addr", _)) => format!("  advertise_addr: \"{address}:9090\""),
         Some(("  node_name", _)) => format!("  node_name: {name}"),
         Some(("  peers", _)) => format!("  peers: {peers}"),
-        // All hosts share one disk here: each node's state goes beside its file.
+        // All hosts share one file system, so keep each node's state next to its configuration.
         _ if line.trim_start().starts_with("state_dir:") => "  state_dir: ./state".to_owned(),
         _ => line.to_owned(),
     });
@@ -109,7 +110,7 @@ fn configuration(name: &str, address: &str, peers: &str) -> String {
     body
 }
 
-/// The applications and three nodes; only the first is the others' seed.
+/// The backends and three nodes. The first node is the only seed.
 struct Site {
     // Dropped in this order: the namespaces go last.
     nodes: Vec<Node>,
@@ -148,7 +149,7 @@ impl Site {
         until(&format!("all see {names:?} alive"), limit, agreed).1
     }
 
-    /// Clients of these nodes, on a host of their own, well below the example's limit.
+    /// Starts clients for these nodes on a separate host, well below the example's rate limit.
     fn load(&self, lasts: &[u8]) -> Load {
         let target = |last: &u8| (self.client.clone(), SocketAddr::from(([10, 0, 0, *last], 80)));
         let targets: Vec<_> = lasts.iter().map(target).collect();
@@ -163,7 +164,7 @@ fn address_of(node: &Node, name: &str) -> String {
     ours.and_then(|member| member["address"].as_str()).unwrap_or_default().to_owned()
 }
 
-/// What `tidegate init` writes on `host`.
+/// The configuration that `tidegate init` writes on `host`.
 fn written(host: &Host, arguments: &[&str]) -> String {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("lb.yaml");
@@ -179,14 +180,14 @@ fn the_files_of_init_make_one_cluster() {
     let hosts = [lan.host(1), lan.host(2)];
     let first = written(&hosts[0], &["--cluster", "--node-name", "lb1"]);
     let second = written(&hosts[1], &["--join", "10.0.0.1", "--node-name", "lb2"]);
-    // No host has a default route, and the first one names no peer: it has one address.
+    // No host has a default route. The first names no peer, but it has only one address to choose.
     let [one, other] = hosts;
     let nodes = [Node::start(one, "lb1", &first), Node::start(other.clone(), "lb2", &second)];
     until("both see both", SOON, || {
         nodes.iter().all(|node| node.sees_alive(&["lb1", "lb2"])).then_some(())
     });
     assert_eq!(address_of(&nodes[1], "lb1"), "10.0.0.1:9090");
-    // What a ban does by plaintext gossip, an order to end connections does as well.
+    // Over plaintext gossip, a request to close connections behaves the same way as a ban.
     let admin = format!("http://{}", nodes[1].admin);
     let kill = ["connections", "kill", "--client", "203.0.113.7", "--admin", &admin];
     let said = other.inside(|| run(Command::new(binary()).args(kill), SOON));
@@ -213,7 +214,7 @@ fn a_first_node_with_several_addresses_is_found_at_the_one_that_the_second_came_
     until("both see both", SOON, || {
         nodes.iter().all(|node| node.sees_alive(&["lb1", "lb2"])).then_some(())
     });
-    // And it stays so: nobody has failed meanwhile.
+    // The cluster must stay stable, with no node marked as failed.
     std::thread::sleep(Duration::from_secs(4));
     for node in &nodes {
         assert!(node.sees_alive(&["lb1", "lb2"]));
@@ -237,7 +238,7 @@ fn the_only_seed_dies_and_comes_back_with_the_same_address() {
             .all(|n| n.sees("lb1") == "failed" && n.sees_alive(&others))
             .then_some(())
     });
-    // It names no peer: the others find it again, for they never stop trying their seed.
+    // The seed lists no peers. The other nodes find it because they keep retrying their seed.
     site.nodes[0].relaunch();
     let rejoined = site.wait_alive(&["lb1", "lb2", "lb3"], SOON);
     site.nodes[0].wait_ready();
@@ -262,7 +263,7 @@ fn the_only_seed_comes_back_with_another_address_and_a_fourth_joins_by_any_membe
     until("lb2 and lb3 see lb1 failed", DETECTED, || {
         site.nodes.iter().all(|node| node.sees("lb1") == "failed").then_some(())
     });
-    // A new machine under the old name: it knows one living member.
+    // A replacement host with the old name, which knows one live member.
     let launched = Instant::now();
     site.add(5, "lb1", "10.0.0.5", r#"["10.0.0.2:9090"]"#);
     site.wait_alive(&["lb1", "lb2", "lb3"], SOON);
@@ -270,12 +271,12 @@ fn the_only_seed_comes_back_with_another_address_and_a_fourth_joins_by_any_membe
     until("lb1 is shown where it is now", SOON, || {
         site.nodes.iter().all(|node| address_of(node, "lb1") == "10.0.0.5:9090").then_some(())
     });
-    // A fourth, late, by a member that was never anybody's seed.
+    // A fourth node joins later, through a member that was never a seed.
     let launched = Instant::now();
     site.add(4, "lb4", "10.0.0.4", r#"["10.0.0.3:9090"]"#);
     site.wait_alive(&["lb1", "lb2", "lb3", "lb4"], SOON);
     let joined = launched.elapsed();
-    // Everybody votes on every backend.
+    // Every node votes on every backend.
     until("four votes on each backend", SOON, || {
         let agreed = |node: &Node| {
             let view = node.view("backends");
@@ -326,7 +327,7 @@ fn a_cluster_cut_in_two_halves_carries_traffic_in_both_and_heals() {
         let (left, right) = (["lb1", "lb2"], ["lb3", "lb4"]);
         (apart(halves[0], left, right) && apart(halves[1], right, left)).then_some(())
     });
-    // Long enough that nothing of the other half is still on its way.
+    // Wait until no message from the other half is still in flight.
     std::thread::sleep(Duration::from_secs(2));
     let healing = Instant::now();
     cut("-D");
@@ -345,13 +346,14 @@ fn a_rolling_restart_by_the_page_loses_no_request_behind_a_balancer_that_asks_re
     let Some(_turn) = turn(&NEEDS) else { return };
     let mut site = Site::start();
     for index in 0..3 {
-        // Who is behind the balancer in front: all but the one that restarts.
+        // The load balancer in front uses every node except the one that restarts.
         let others: Vec<u8> =
             (0..3u8).filter(|i| usize::from(*i) != index).map(|i| i + 1).collect();
         let start = Instant::now();
         let load = site.load(&others);
         site.nodes[index].signal(libc::SIGTERM);
-        // drain_delay of the example and what leaving takes; no connection holds it.
+        // Covers the example's `drain_delay` and leaving the cluster. No connection delays the
+        // exit.
         let (status, _) = site.nodes[index].wait_exit(Duration::from_secs(10));
         assert_eq!(status.code(), Some(0));
         site.nodes[index].relaunch();
@@ -391,18 +393,18 @@ rules:
             run(Command::new("iptables").args(["-w", "5", "-A", chain, "-j", "DROP"]), SOON);
         }
     });
-    // Linux alone takes a quarter of an hour.
+    // With Linux defaults, detection would take 15 minutes.
     let lost = || node.metric("tidegate_sessions_total", &["reason=\"client_lost\""]);
     let (_, noticed) = until("the dead client is noticed", Duration::from_secs(60), || {
         (lost() == Some(1.0)).then_some(())
     });
     report(&format!("a client that died in a download was noticed after {noticed:.2?}"));
-    // The other one has taken nothing all the while, and lives on for some times as long.
+    // The paused client has read nothing so far, and must survive several times the timeout.
     std::thread::sleep(Duration::from_secs(15));
     paused.read_exact(&mut vec![0; 64 << 20]).expect("a paused download was cut");
 }
 
-/// What `tidegate doctor` finds at a node about its peers.
+/// The findings of `tidegate doctor` about a node's peers.
 fn found_of_peers(node: &Node) -> Vec<String> {
     let mut command = Command::new(binary());
     command.args(["doctor", "--format", "json", "--admin", &node.admin.to_string(), "--config"]);
@@ -431,7 +433,7 @@ fn the_doctor_sees_at_once_that_datagrams_go_one_way_alone() {
         vec!["no UDP datagrams arrive from the peer (lb1 at 10.0.0.1:9090)"],
         vec![],
     ];
-    // What came just before still counts.
+    // Recently received messages still count for a while.
     let (_, noticed) =
         until("both ends say which way is cut", SOON, || (found() == want).then_some(()));
     report(&format!("datagrams one way alone: found after {noticed:.2?}"));

@@ -1,5 +1,5 @@
-//! A machine whose local ports are all in use, by connections or by those that have just ended: a
-//! network namespace with four of them.
+//! Ephemeral port exhaustion by open or recently closed connections, in a network namespace with
+//! only four ports.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -14,7 +14,7 @@ use crate::tls::rule;
 
 const NAMESPACE: &str = "tge2e-ports";
 
-/// Goes on drop.
+/// The network namespace, deleted on drop.
 struct Namespace;
 
 impl Namespace {
@@ -48,7 +48,7 @@ fn a_lack_of_local_ports_condemns_no_backend() {
     let host = namespace.host();
     let at = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));
     let backend = Backend::start(host.clone(), at(8081), "b", &[]);
-    // Without IPv6 an address of it is refused by the same error, and cannot be reached.
+    // With IPv6 disabled, an IPv6 address fails with the same error but is really unreachable.
     namespace.set("ipv6/conf/all/disable_ipv6", "1");
     let six: SocketAddr = "[2001:db8::1]:80".parse().unwrap();
     let check = ["health_check: { interval: 50ms }"];
@@ -70,7 +70,7 @@ fn a_lack_of_local_ports_condemns_no_backend() {
     let backends = || node.view("backends")["backends"].as_array().cloned().unwrap_or_default();
     let of = |name: &str| backends().into_iter().find(|backend| backend["rule"] == name).unwrap();
     let check_says = |name: &str| of(name)["last_check"].as_str().unwrap_or_default().to_owned();
-    // Each check leaves a port that is closing for a minute.
+    // Each health check leaves a port in TIME_WAIT for a minute.
     until("the checks have used all ports", SOON, || {
         check_says("web").starts_with("no local port available").then_some(())
     });

@@ -1,4 +1,4 @@
-//! The overview of the whole cluster: every node gives the same one, and it costs little.
+//! The cluster overview must be the same on every node and cheap to serve.
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
@@ -16,10 +16,11 @@ use crate::harness::terminal::Terminal;
 use crate::harness::trio::Trio;
 use crate::harness::{binary, cpu_time, free_port, report, run, turn, until};
 
-/// Within this time all nodes say what one says.
+/// Maximum time until all nodes agree.
 const SAME: Duration = Duration::from_secs(2);
 
-/// Asks every node until its overview `says` so; the times from now until the first did, and the last.
+/// Polls every node until its overview satisfies `says`. Returns the times that the first and the
+/// last node took.
 #[track_caller]
 fn told(what: &str, nodes: &[Node], says: impl Fn(&Value) -> bool + Sync) -> (Duration, Duration) {
     let began = Instant::now();
@@ -47,7 +48,7 @@ fn every_node_says_the_same_within_two_seconds() {
         let rows = overview[list].as_array().into_iter().flatten();
         rows.filter(|row| row["state"] == state).count()
     };
-    // Each node's rule listens on a port of its own, which is said as well.
+    // Each node's rule listens on a different port, which the overview also reports.
     let well = |overview: &Value| {
         let mut problems = overview["verdict"]["problems"].as_array().into_iter().flatten();
         count(overview, "backends", "up") == 3 && problems.all(|one| one["section"] != "backends")
@@ -89,14 +90,14 @@ fn every_node_says_the_same_within_two_seconds() {
 
 const NODES: u8 = 10;
 const RULES: usize = 50;
-/// Of each rule.
+/// Backends per rule.
 const BACKENDS: usize = 4;
-/// To each node.
+/// Connections per node.
 const CONNECTIONS: usize = 1000;
-/// How long each state is measured, each twice in turn.
+/// The duration of one measurement. Each state is measured twice, in alternation.
 const MEASURED: Duration = Duration::from_secs(3);
 
-/// A browser with the page open: it reads both streams, and opens them again.
+/// Simulates an open dashboard, which reads both streams and reconnects them.
 struct Page(Vec<TcpStream>);
 
 impl Page {
@@ -141,7 +142,8 @@ fn body(node: u8, gossip: &[SocketAddr], listen: &[SocketAddr], port: u16) -> St
     )
 }
 
-/// What looking at a large cluster costs, in percent of a core: the asked node, each of the others, `top`.
+/// Measures the CPU cost of viewing a large cluster, in percent of a core, for the queried node,
+/// each other node and `top`.
 #[test]
 #[ignore = "only measures: set OVERVIEW_COST=1, and TIDEGATE_BIN to a release binary"]
 fn what_the_overview_costs() {
@@ -194,14 +196,14 @@ fn what_the_overview_costs() {
     for what in ["nobody looks", "`top`", "a page", "nobody looks", "`top`", "a page"] {
         let terminal = (what == "`top`").then(top);
         let _page = (what == "a page").then(|| Page::open(&nodes[0]));
-        // What it takes to begin does not count.
+        // Exclude startup cost.
         thread::sleep(Duration::from_secs(1));
         let used = || {
             let nodes = nodes.iter().map(Node::cpu_time);
             nodes.chain(terminal.iter().map(|top| cpu_time(top.child.id()))).collect::<Vec<_>>()
         };
         let (before, began) = (used(), Instant::now());
-        // Some traffic, so that there is something new to tell.
+        // Generate some traffic so that the overview changes.
         while began.elapsed() < MEASURED {
             for listen in &listen {
                 drop(TcpStream::connect(listen[0]).unwrap());

@@ -1,13 +1,14 @@
-//! The commands of the documentation: each block that is fenced as `sh`, and what stands behind `$` in one that is
-//! fenced as `console`, in README.md and the pages of docs/, is run in the order of the page and must succeed.
+//! Runs the commands in README.md and docs/ in page order, and requires them to succeed. Commands
+//! are `sh` blocks and the text after `$` in `console` blocks.
 //!
-//! They run on a host with a small cluster and the addresses of the pages: three nodes on 10.0.0.1 to 3, the
-//! first of which answers `tidegate`, and backends on 10.0.1.1:8081 to 3. A rule `web` for TCP listens on port 8080,
-//! and `api` for HTTP on 8088, also of 127.0.0.1. `/etc/tidegate` is its configuration.
-//! What a block needs besides stands behind `sh`, where no reader sees it:
+//! They run on a host with a small cluster at the documented addresses: three nodes on 10.0.0.1 to
+//! 10.0.0.3, and backends on 10.0.1.1:8081 to 3. The `tidegate` command queries the first node,
+//! whose configuration is in `/etc/tidegate`. The TCP rule `web` listens on port 8080 and the HTTP
+//! rule `api` on 8088, also on 127.0.0.1. A block may have annotations after `sh`, which are not
+//! rendered:
 //!
-//! - `elsewhere:…`: it is not run here, because it needs what is named.
-//! - `exit:1`: it may also end so, as commands do that have found something.
+//! - `elsewhere:…`: the block is skipped, because it has the named requirement.
+//! - `exit:1`: this exit code is also accepted, for commands that report findings.
 
 use std::net::SocketAddr;
 use std::os::unix::fs::symlink;
@@ -35,28 +36,28 @@ const NEEDS: [Need; 4] = [
 ];
 const HOST: &str = "tge2e-pages";
 const NODES: [&str; 3] = ["lb1", "lb2", "lb3"];
-/// What a block may need that is not here.
+/// Requirements of a block that this test cannot meet.
 const ELSEWHERE: [&str; 2] = [
-    // The package with its unit and its user: service.rs runs these.
+    // The installed package, with its unit and user. service.rs runs these blocks.
     "installed",
     // A clone of the repository, and minutes to build it.
     "clone",
 ];
 
-/// The host with all that runs on it; gone on drop.
+/// The host and everything that runs on it, removed on drop.
 struct Site {
     nodes: Vec<Node>,
     _backends: Vec<Backend>,
     host: Host,
     /// `/etc/tidegate`.
     etc: TempDir,
-    /// What is first on the path.
+    /// The first directory in `PATH`.
     bin: TempDir,
 }
 
 impl Site {
     fn start() -> Site {
-        // What a run that was killed may have left.
+        // Clean up after a previous run that was killed.
         remove_host();
         ip(&["netns", "add", HOST]);
         ip(&["-n", HOST, "link", "set", "lo", "up"]);
@@ -85,14 +86,14 @@ impl Site {
         }
         let whole = || site.nodes.iter().all(|node| node.sees_alive(&NODES)).then_some(());
         until("the nodes are one cluster", SOON, whole);
-        // Pages show what has been served.
+        // Some documented commands display traffic, so generate some.
         for port in [8080, 8088] {
             site.host.inside(|| load::ask(([10, 0, 0, 1], port).into(), "/")).unwrap();
         }
         site
     }
 
-    /// Runs a block as a shell does that ends with the first failure.
+    /// Runs a block in a shell that exits on the first failure.
     fn run(&self, block: &str, within: &Path, codes: &[i32]) -> Result<(), String> {
         let file = text(&self.nodes[0].config());
         let block = block.replace("/etc/tidegate/lb.yaml", &file);
@@ -136,7 +137,7 @@ cluster:
     )
 }
 
-/// What a reader types on a page: line, what it needs, commands.
+/// The command blocks of a page, each as its line number, annotation and commands.
 fn commands(page: &Path) -> Vec<(usize, String, String)> {
     let typed = |(line, needs, block): (usize, String, String)| {
         let commands = block.lines().filter_map(|line| line.strip_prefix("$ "));
@@ -164,12 +165,12 @@ fn every_command_of_the_pages_does_as_it_is_told() {
     let site = Site::start();
     let mut pages = manual();
     pages.push(repository().join("README.md"));
-    // Its terminals side by side are a test of their own: tests/node/tls_modes.rs.
+    // This page needs several terminals, and is covered by tests/node/tls_modes.rs.
     pages.retain(|page| !page.ends_with("tls.md"));
     let (mut count, mut failed) = (0, Vec::new());
     for page in pages {
         let name = page.file_name().unwrap().to_string_lossy();
-        // The blocks of a page follow each other in one directory.
+        // The blocks of a page run in sequence in one directory.
         let within = directory();
         'blocks: for (line, needs, block) in commands(&page) {
             let mut codes = vec![0];

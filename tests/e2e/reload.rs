@@ -1,4 +1,4 @@
-//! A new configuration while connections live.
+//! Configuration reloads with open connections.
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -10,7 +10,7 @@ use crate::harness::line::Line;
 use crate::harness::node::{Node, SOON};
 use crate::harness::{free_port, turn, until};
 
-/// A changed file is seen within this without any signal.
+/// Maximum time until a node detects a changed file without a signal.
 const NOTICED: Duration = Duration::from_secs(5);
 
 fn loopback() -> SocketAddr {
@@ -91,7 +91,7 @@ fn a_mounted_file_that_is_swapped_by_a_link_is_loaded_by_itself() {
     let (old, new) = (Backend::echo("old"), Backend::echo("new"));
     let web = loopback();
     let node = Node::start(Host::here(), "n", &rules(&[("web", web, &old)]));
-    // As a ConfigMap is mounted: the file is a link into a directory that is itself a link.
+    // Mimic a ConfigMap mount: the file is a symlink into a directory that is itself a symlink.
     let directory = node.config().parent().unwrap().to_owned();
     let text = fs::read_to_string(node.config()).unwrap();
     for (version, backend) in [("v1", &old), ("v2", &new)] {
@@ -119,7 +119,7 @@ fn a_bad_file_changes_nothing_and_is_shown_until_it_is_mended() {
     let runs = digest(&node);
     let mut line = Line::open(web).unwrap();
 
-    // Two faults, and both are told.
+    // Both errors must be reported.
     node.rewrite(&good.replace("name: web", "name: web, balance: luck, connect_timeout: fast"));
     node.signal(libc::SIGHUP);
     let (error, _) = until("status shows the faults", SOON, || {
@@ -139,7 +139,7 @@ fn a_bad_file_changes_nothing_and_is_shown_until_it_is_mended() {
     goes_to(web, "old");
     assert!(node.log().contains("luck"), "the log tells the faults");
 
-    // A file that is sound and cannot run: the new listener's port is taken.
+    // The file is valid but cannot be applied, because the new listener's port is in use.
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let extra = taken.local_addr().unwrap();
     node.replace(&rules(&[("web", web, &new), ("extra", extra, &new)]));

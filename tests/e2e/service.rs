@@ -1,4 +1,5 @@
-//! The packages as docs/install.md has them, under a real systemd in a container without a network.
+//! Installs the packages as in docs/install.md, under a real systemd in a container with no
+//! network.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -11,10 +12,10 @@ const IMAGE: &str = "tidegate-e2e:systemd";
 const CONTAINER: &str = "tidegate-e2e-systemd";
 const SOON: Duration = Duration::from_secs(180);
 const CONFIG: &str = "/etc/tidegate/lb.yaml";
-/// Of `systemd-analyze security`: 10 is a service without any protection.
+/// Maximum exposure score from `systemd-analyze security`, where 10 means no protection.
 const MOST_EXPOSED: f32 = 1.5;
 
-/// A booted machine, gone on drop with its image.
+/// A booted container, removed with its image on drop.
 struct Machine;
 
 impl Machine {
@@ -41,7 +42,7 @@ impl Machine {
         run(Command::new("docker").arg("cp").arg(from).arg(format!("{CONTAINER}:{to}")), SOON);
     }
 
-    /// Whether the shell's commands succeeded, and all that they said.
+    /// Runs shell commands. Returns whether they succeeded, and their output.
     fn says(&self, commands: &str) -> (bool, String) {
         let mut shell = Command::new("docker");
         shell.args(["exec", CONTAINER, "bash", "-c", &format!("exec 2>&1; {commands}")]);
@@ -66,7 +67,7 @@ impl Machine {
         until(what, SOON, || self.says(commands).0.then_some(()));
     }
 
-    /// Waits until another process than `before` serves.
+    /// Waits until a process other than `before` is serving.
     #[track_caller]
     fn until_restarted(&self, before: &str) {
         let anew = || ![before, "0"].contains(&&*self.property("MainPID"));
@@ -89,7 +90,7 @@ impl Drop for Machine {
     }
 }
 
-/// Makes a package around the program under test, and says where it is.
+/// Packages the binary under test and returns the package's path.
 fn package(kind: &str) -> PathBuf {
     let mut make = Command::new(repository().join("deploy/package"));
     let said = run(make.arg(kind).env("TIDEGATE_BIN", static_binary()), SOON);
@@ -136,7 +137,7 @@ fn the_packages_serve_from_installation_to_purge() {
     installs_from_the_tarball(&machine);
 }
 
-/// The second and third command of the page bring the node into a cluster, whose seed is on this machine.
+/// The page's second and third commands join the node to a cluster whose seed is on this host.
 fn joins(machine: &Machine) {
     let seed = "admin: { listen: \"127.0.0.2:9900\" }
 rules: [{ listen: \"127.0.0.2:8081\", backends: [\"127.0.0.1:1\"], health_check: { type: none } }]
@@ -156,10 +157,10 @@ cluster: { bind_addr: \"127.0.0.2:9091\", node_name: seed }";
     machine.does("systemctl stop seed");
 }
 
-/// What is wrong with a file is told, and neither a reload nor a restart with it takes the node down.
+/// Configuration errors are reported, and neither a reload nor a restart takes the node down.
 fn tells_faults(machine: &Machine) {
     machine.copy(&repository().join("deploy/vm/lb.yaml"), CONFIG);
-    // Keys that root has made are no use to the node, and both who makes and who checks them say so.
+    // The node cannot read keys created by root. Both key generation and `check` must report this.
     let check = format!("tidegate check --as tidegate --config {CONFIG}");
     machine
         .does(&format!("sed -i 's/^cluster:/cluster:\\n  keys_file: .\\/cluster.keys/' {CONFIG}"));
@@ -208,7 +209,7 @@ fn does_what_pages_say(machine: &Machine) {
     }
 }
 
-/// A node that is killed or hangs is started anew; one that drains gets its time.
+/// A killed or hung node is restarted, and a draining node is given time to finish.
 fn comes_back(machine: &Machine) {
     let drop_in = "[Service]\\nWatchdogSec=3s\\nTimeoutStopSec=1s\\n";
     machine.does(&format!(
@@ -225,7 +226,7 @@ fn comes_back(machine: &Machine) {
     // The file has `drain_delay: 2s`, the unit allows 1 s.
     machine.does("systemctl stop tidegate");
     assert_eq!(machine.property("Result"), "success");
-    // Logs go on being moved while nobody runs who must be told.
+    // Log rotation must succeed even when no node is running to be notified.
     machine.does(
         "cd /var/log/tidegate; echo a line > access.log; logrotate --force /etc/logrotate.d/tidegate",
     );
@@ -254,7 +255,7 @@ fn upgrades_and_goes(machine: &Machine) {
     machine.does("systemctl is-system-running; rm -r /etc/tidegate");
 }
 
-/// The commands of the page, to the letter.
+/// Runs the page's commands verbatim.
 fn installs_from_the_tarball(machine: &Machine) {
     let page = std::fs::read_to_string(repository().join("docs/install.md")).unwrap();
     let (_, section) = page.split_once("\n## Tarball\n").unwrap();

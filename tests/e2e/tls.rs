@@ -1,5 +1,4 @@
-//! TLS and PROXY headers with programs that others wrote at the other end: as clients, as backends, as
-//! balancers in front, and as scanners.
+//! TLS and the PROXY protocol with third-party clients, backends, load balancers and scanners.
 
 mod backends;
 mod clients;
@@ -25,13 +24,13 @@ use crate::harness::{Need, run, try_run, until};
 const OPENSSL: Need = Need::Tool("openssl", "openssl");
 const CURL: Need = Need::Tool("curl", "curl");
 
-/// A node with one rule `web` that has these keys, one a line, and where it listens.
+/// Starts a node with one rule `web` and these settings, one per line. Also returns its address.
 pub(crate) fn node(backends: &[SocketAddr], keys: &[&str]) -> (Node, SocketAddr) {
     let web = loopback();
     (Node::start(Host::here(), "n", &format!("rules:\n{}", rule("web", web, backends, keys))), web)
 }
 
-/// A rule, an item of `rules`.
+/// Formats one entry of `rules`.
 pub(crate) fn rule(
     name: &str,
     listen: SocketAddr,
@@ -52,7 +51,7 @@ fn ended(node: &Node, reason: &str) -> u64 {
     node.metric("tidegate_sessions_total", &[&label]).unwrap_or(0.0) as u64
 }
 
-/// Waits until so many sessions have ended for this reason.
+/// Waits until `count` sessions have ended for this reason.
 #[track_caller]
 pub(crate) fn wait_ended(node: &Node, reason: &str, count: u64) {
     let what = format!("{count} sessions end with {reason}");
@@ -65,19 +64,19 @@ fn curl_command(arguments: &[&str]) -> Command {
     curl
 }
 
-/// What curl gets, if it gets anything.
+/// The output of curl, or `None` if the request fails.
 fn try_curl(arguments: &[&str]) -> Option<String> {
     let output = try_run(&mut curl_command(arguments), Duration::from_secs(20))?;
     output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// What curl gets.
+/// The output of curl for a request that must succeed.
 #[track_caller]
 pub(crate) fn curl(arguments: &[&str]) -> String {
     run(&mut curl_command(arguments), Duration::from_secs(20)).trim_end().to_owned()
 }
 
-/// That curl gets nothing, and what it says about it.
+/// Asserts that curl fails, and returns its error message.
 #[track_caller]
 fn curl_fails(arguments: &[&str]) -> String {
     let output = try_run(&mut curl_command(arguments), Duration::from_secs(20)).expect("curl ends");
@@ -85,12 +84,12 @@ fn curl_fails(arguments: &[&str]) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// `tls: { … }` with the server's certificate and more.
+/// `tls: { … }` with the server certificate and the settings in `more`.
 pub(crate) fn terminate(certs: &Certs, more: &str) -> String {
     format!("tls: {{ {}{more} }}", certs.pair("server"))
 }
 
-/// The key of a rule by which clients must show a certificate, and none that is revoked.
+/// The rule setting that requires a client certificate and rejects revoked ones.
 fn mutual(certs: &Certs) -> String {
     let (ca, revoked) = (certs.path("ca.crt"), certs.path("ca.crl"));
     terminate(certs, &format!(", client_ca: \"{ca}\", client_crl: \"{revoked}\""))

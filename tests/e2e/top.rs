@@ -7,10 +7,10 @@ use crate::harness::terminal::Terminal;
 use crate::harness::trio::Trio;
 use crate::harness::{binary, signal, try_run, turn, until};
 
-/// What programs write to take the whole screen and to give it back.
+/// The escape sequences that enter and leave the alternate screen.
 const SCREEN: [&str; 2] = ["\x1b[?1049h", "\x1b[?1049l"];
 
-/// How text is coloured, whichever the colour.
+/// The common prefix of all text color escape sequences.
 const COLOR: &str = "\x1b[38;5;";
 
 fn top(node: &Node) -> Command {
@@ -19,7 +19,7 @@ fn top(node: &Node) -> Command {
     command
 }
 
-/// Waits until all of `words` were written. Ctrl-L has the whole screen drawn, and not only what differs.
+/// Waits until all `words` have been written. Ctrl-L forces a full redraw.
 #[track_caller]
 fn wait_for(terminal: &mut Terminal, words: &[&str]) -> String {
     let mut all = String::new();
@@ -43,15 +43,15 @@ fn top_shows_the_cluster_and_leaves_the_terminal_as_it_was() {
     terminal.press("5");
     wait_for(&mut terminal, &["n2", "n3"]);
 
-    // A lost node, by itself and in colour; and the asked one, which restarts.
+    // A failed node appears automatically and in color. Then the queried node restarts.
     trio.nodes[2].kill();
     wait_for(&mut terminal, &["failed", COLOR]);
     trio.nodes[0].relaunch();
     wait_for(&mut terminal, &["stale"]);
-    // Its rule listens on a port of its own: so says the verdict, once there is one again.
+    // Its rule listens on a different port, which the verdict reports once it is available again.
     wait_for(&mut terminal, &["different", "configuration"]);
 
-    // No shell could go on with it here, so that it is not stopped.
+    // Ctrl-Z must not suspend the process, because there is no shell to resume it.
     terminal.press("\x1a");
     wait_for(&mut terminal, &[SCREEN[1], SCREEN[0]]);
 
@@ -77,7 +77,7 @@ fn top_changes_what_the_cluster_does_after_a_question() {
     terminal.press("b203.0.113.7 10m\r");
     until("the ban holds at another node", SOON, || bans().contains("203.0.113.7").then_some(()));
     terminal.press("7");
-    // Beside it stands how much of its time is left.
+    // The ban is shown with its remaining time.
     all += &wait_for(&mut terminal, &["203.0.113.7", "9m5"]);
     terminal.press("uy");
     until("it is lifted", SOON, || (!bans().contains("203.0.113.7")).then_some(()));

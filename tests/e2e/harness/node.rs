@@ -153,7 +153,7 @@ impl Node {
         cpu_time(self.child.id())
     }
 
-    /// The distinct nice values of the threads with this name.
+    /// The nice value of each thread with this name.
     pub(crate) fn nice_of(&self, thread: &str) -> Vec<i32> {
         let tasks = fs::read_dir(format!("/proc/{}/task", self.child.id())).unwrap();
         let stats =

@@ -1,5 +1,5 @@
-//! The example of passwords in the manual, with a file by `htpasswd`, an authority of a few
-//! lines, and curl.
+//! Runs the manual's authentication example with an `htpasswd` file, a minimal auth service and
+//! curl.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -16,7 +16,7 @@ use crate::pages::example_with;
 
 const HTPASSWD: Need = Need::Tool("htpasswd", "apache2-utils");
 
-/// Lets those pass that have the cookie, and sends others to a login.
+/// An auth service that admits requests with the cookie and redirects others to a login page.
 fn authority() -> SocketAddr {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let address = listener.local_addr().unwrap();
@@ -128,7 +128,7 @@ fn a_file_of_users_that_changes_is_read_again_and_a_broken_one_is_not_taken() {
     let Some(_turn) = turn(&[CURL, HTPASSWD]) else { return };
     let site = Site::start();
     let status = |user: &str| site.curl("/", &["--user", user])[9..12].to_owned();
-    // What `htpasswd` writes without an option, and by its others.
+    // The default hash format of `htpasswd`, and the formats of its other options.
     for (user, options) in [("bob", "-b"), ("carol", "-b5"), ("dave", "-b2"), ("erin", "-bs")] {
         assert_eq!(status(&format!("{user}:x")), "401");
         htpasswd(&site.users, &[options], user, "x");

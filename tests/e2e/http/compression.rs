@@ -1,4 +1,4 @@
-//! The example of the manual for smaller answers, read by curl, which decodes what it gets.
+//! Runs the manual's compression example with curl, which decodes the responses.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -12,7 +12,7 @@ use crate::harness::node::Node;
 use crate::harness::{free_port, run, turn};
 use crate::pages::example_with;
 
-/// Serves the lines of one long text, as the type that a path ends with.
+/// Serves one long text, with the content type given by the end of the path.
 fn site() -> (SocketAddr, String) {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let address = listener.local_addr().unwrap();

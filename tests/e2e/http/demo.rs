@@ -1,4 +1,4 @@
-//! `tidegate demo`, and every command that it prints, pasted into a shell.
+//! Runs `tidegate demo`, and runs every command that it prints in a shell.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -28,11 +28,11 @@ fn all_that_the_demo_prints_can_be_pasted() {
     let mut commands = Vec::new();
     for line in guide.lines().map(Result::unwrap) {
         let Some(command) = line.strip_prefix("    ") else { continue };
-        // A page for a browser, and what needs a terminal.
+        // Skip the dashboard URL and the command that needs a terminal.
         if !command.starts_with("http://") && !command.contains(" top ") {
             commands.push(command.to_owned());
         }
-        // The last of all; the demo itself runs on.
+        // This is the last command. The demo itself keeps running.
         if command.ends_with("/metrics") {
             break;
         }

@@ -1,4 +1,4 @@
-//! The example of HTTP/2 in the manual, asked by curl, nghttp and h2load.
+//! Runs the manual's HTTP/2 example with curl, nghttp and h2load.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::process::Command;
@@ -66,14 +66,14 @@ fn the_example_speaks_http2_by_tls_and_in_the_clear() {
         ("HTTP/2 ", &["--http2", &site.url("/a")][..]),
         ("HTTP/1.1 ", &["--http1.1", &site.url("/a")]),
         ("HTTP/2 ", &["--http2-prior-knowledge", &inside]),
-        // It asks to go over, which nobody does.
+        // curl requests an h2c upgrade, which the node ignores.
         ("HTTP/1.1 ", &["--http2", &inside]),
     ] {
         let said = site.curl(arguments);
         assert!(said.starts_with(&format!("{version}200")), "{arguments:?}: {said}");
         assert!(said.contains("Reply from upstream b"), "{said}");
     }
-    // A body whose length nobody knows, both ways.
+    // A body of unknown length in both directions.
     let said = site.curl(&["--http2", "--upload-file", "/proc/self/cmdline", &site.url("/up")]);
     assert!(said.starts_with("HTTP/2 200") && said.contains("PUT /up HTTP/1.1"), "{said}");
     let logged = || site.node.log().contains("\"GET /a HTTP/2.0\" 200 ").then_some(());
@@ -84,7 +84,7 @@ fn the_example_speaks_http2_by_tls_and_in_the_clear() {
     assert_eq!(said.matches(":status: 200").count(), 50, "{said}");
 }
 
-/// It has pings, windows and resets of its own, and none of them may look like a flood.
+/// The pings, window updates and resets of h2load must not trigger flood protection.
 #[test]
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
 fn load_is_no_flood() {

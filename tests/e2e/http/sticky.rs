@@ -1,5 +1,4 @@
-//! The example of the manual for clients that keep their backend, on three nodes, asked by curl with
-//! its cookie jars.
+//! Runs the manual's sticky session example on three nodes, using curl with cookie jars.
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -22,7 +21,7 @@ struct Shop {
     nodes: Vec<Node>,
     backends: Vec<Backend>,
     port: u16,
-    /// Cookie jars, and the keys of the cluster.
+    /// Holds the cookie jars and the cluster keys.
     directory: TempDir,
 }
 
@@ -59,7 +58,7 @@ impl Shop {
         shop
     }
 
-    /// Who answers the client with this jar at node `at`.
+    /// The backend that serves the client with this cookie jar at node `at`.
     #[track_caller]
     fn ask(&self, jar: &str, at: usize) -> String {
         let jar = self.directory.path().join(jar).display().to_string();
@@ -73,7 +72,7 @@ impl Shop {
         name.unwrap_or_else(|| panic!("{said}")).to_owned()
     }
 
-    /// The client has the backend `name` at every node.
+    /// Asserts that every node routes the client to the backend `name`.
     #[track_caller]
     fn keeps(&self, jar: &str, name: &str) {
         for at in [0, 1, 2, 1] {
@@ -104,7 +103,7 @@ fn a_client_keeps_its_backend_at_all_nodes_over_reloads_rotated_keys_drains_and_
     let [ann, bob, cat] = names;
     jars.iter().zip([&ann, &bob, &cat]).for_each(|(jar, name)| shop.keeps(jar, name));
 
-    // The list is turned round, on one node after the other.
+    // Reverse the backend list, one node at a time.
     let (first, last) =
         (shop.backends[0].address().to_string(), shop.backends[2].address().to_string());
     for node in &mut shop.nodes {
@@ -118,7 +117,7 @@ fn a_client_keeps_its_backend_at_all_nodes_over_reloads_rotated_keys_drains_and_
     }
     jars.iter().zip([&ann, &bob, &cat]).for_each(|(jar, name)| shop.keeps(jar, name));
 
-    // A new key seals, and the old one still opens.
+    // A new key encrypts, and the old key still decrypts.
     let keys = shop.directory.path().join("cluster.keys");
     keys::install(&keys, None).unwrap();
     let known = |node: &Node, ids: &[u64]| {

@@ -1,5 +1,5 @@
-//! nginx and HAProxy as backends, plain and by TLS: what curl gets and sends through a rule is what it
-//! would get and send without one.
+//! nginx and HAProxy as plaintext and TLS backends. curl must send and receive the same data
+//! through a rule as it would directly.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -17,7 +17,7 @@ use crate::harness::{Need, run, turn};
 const NEEDS: [Need; 5] =
     [Need::Tool("curl", "curl"), Need::Tool("openssl", "openssl"), NGINX[0], NGINX[1], HAPROXY];
 
-/// A folder that nginx serves and takes uploads into, on one address plain and on another by TLS.
+/// A directory that nginx serves and stores uploads in, on a plaintext and a TLS address.
 struct Site {
     folder: TempDir,
     plain: SocketAddr,
@@ -48,7 +48,7 @@ impl Site {
     }
 }
 
-/// What curl writes of the answer by `format`, with the body in the file `body`.
+/// Returns curl's `format` output for the response, and saves the body in the file `body`.
 #[track_caller]
 fn curl(body: &Path, format: &str, arguments: &[&str]) -> String {
     let mut curl = Command::new("curl");
@@ -56,10 +56,10 @@ fn curl(body: &Path, format: &str, arguments: &[&str]) -> String {
     run(curl.arg(body).args(arguments), Duration::from_secs(30))
 }
 
-/// They must not show where nothing fails.
+/// Retries must have no visible effect when nothing fails.
 const RETRIES: &str = "retries: { on: [connect, refused, 5xx], per_try_timeout: 1s, methods: all }";
 
-/// Everything through one rule.
+/// Runs all checks through one rule.
 fn walk(what: &str, web: SocketAddr, site: &Site, lines: &[u8], noise: &str) {
     let got = tempfile::NamedTempFile::new().unwrap();
     let body = || fs::read(got.path()).unwrap();
@@ -80,7 +80,7 @@ fn walk(what: &str, web: SocketAddr, site: &Site, lines: &[u8], noise: &str) {
     let (length, tag) = head.split_once(' ').unwrap();
     assert_eq!(length, lines.len().to_string(), "{what}: HEAD");
     let known = format!("If-None-Match: {tag}");
-    // Both on one connection: nothing is left behind an answer without a body.
+    // Both requests share a connection, so a response without a body must leave no stray bytes.
     let twice = ["--header", &known, &lines_url, "--output", "/dev/null", &lines_url];
     assert_eq!(ask("%{http_code} %{num_connects} ", &twice), "304 1 304 0 ", "{what}");
 
@@ -103,7 +103,7 @@ fn walk(what: &str, web: SocketAddr, site: &Site, lines: &[u8], noise: &str) {
         assert_eq!(ask("%{http_code}", &[&url(name)]), "200");
         assert!(body() == sent, "{what}: a large answer");
         fs::remove_file(site.path(name)).unwrap();
-        // The backend refuses what is too large before it has all of it.
+        // The backend rejects an oversized body before it has received all of it.
         let refused = ["--header", header, "--upload-file", noise, &url("small/upload")];
         assert_eq!(ask("%{http_code}", &refused), "413", "{what}, {how}");
     }
@@ -161,8 +161,8 @@ fn a_backend_serves_many_requests_over_one_connection_or_one_if_told_so() {
     let trust =
         format!("backend_tls: {{ ca: \"{}\", server_name: localhost }}", certs.path("ca.crt"));
     for (backend, keys) in [(site.plain, &[][..]), (site.secure, &[trust.as_str()][..])] {
-        // One client, with one connection of its own. What nginx says: the connection's number, and
-        // how many requests have come over it.
+        // Each call is one client with its own connection. nginx reports the number of the backend
+        // connection and its request count.
         let ask = |more: &[&str]| {
             let (_node, web) = node(&[backend], &[keys, more].concat());
             let url = format!("http://{web}/connection");
@@ -182,7 +182,7 @@ fn a_backend_serves_many_requests_over_one_connection_or_one_if_told_so() {
     }
 }
 
-/// `openssl s_server` speaks HTTP/1.0 and gives no length: the end of the connection is that of the file.
+/// `openssl s_server` speaks HTTP/1.0 and sends no length, so closing the connection ends the body.
 #[test]
 #[ignore = "needs openssl: run with cargo test --test e2e -- --ignored"]
 fn an_answer_without_a_length_arrives_whole_and_ends() {
@@ -201,6 +201,6 @@ fn an_answer_without_a_length_arrives_whole_and_ends() {
     let got = tempfile::NamedTempFile::new().unwrap();
     let format = "%{http_code} %header{content-length}";
     assert_eq!(curl(got.path(), format, &[&format!("http://{web}/Cargo.lock")]), "200 ");
-    // It serves the folder that it was started in.
+    // The server serves its working directory.
     assert!(fs::read(got.path()).unwrap() == fs::read("Cargo.lock").unwrap());
 }

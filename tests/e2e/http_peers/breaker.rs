@@ -1,5 +1,5 @@
-//! The circuit breaker of the manual on three nodes, whose clients ask without a pause, before a
-//! backend that answers with errors and counts what reaches it.
+//! Runs the manual's circuit breaker example on three nodes under continuous load, with a backend
+//! that returns errors and counts its requests.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -15,10 +15,10 @@ use crate::harness::trio::Trio;
 use crate::harness::{report, turn, until};
 use crate::pages::example_with;
 
-/// What a request takes there: long enough for two to meet.
+/// The backend's response time, long enough for two requests to overlap.
 const ANSWER: Duration = Duration::from_millis(200);
 
-/// A backend that is well or not, as the test has it.
+/// A backend that the test switches between healthy and failing.
 #[derive(Clone)]
 struct Counting {
     address: SocketAddr,
@@ -67,7 +67,7 @@ impl Counting {
     }
 }
 
-/// The example of the page, with a shorter time.
+/// The manual's example, with a shorter `open_for`.
 fn example(open_for: &str) -> String {
     let example = example_with(&["circuit_breaker: "]);
     let mut lines = example.lines().map(str::trim_start);
@@ -109,7 +109,7 @@ fn one_request_at_a_time_from_three_nodes_tries_a_backend_that_fails() {
         assert!(bad.most.load(Ordering::SeqCst) <= 1, "two probes at once");
     }
     let probes = bad.requests();
-    // One in 2 s, and what it takes.
+    // One probe every 2 s plus its response time.
     assert!((3..=5).contains(&probes), "{probes} probes in 9 s");
     let status = trio.nodes[0].view("backends");
     let backends = status["backends"].as_array().unwrap();
@@ -131,6 +131,6 @@ fn one_request_at_a_time_from_three_nodes_tries_a_backend_that_fails() {
         "circuit breaker: open everywhere after {opened:.1?}, {probes} probes in 9 s, closed everywhere {closed:.1?} after the backend was well; {failed} of {} clients saw an error",
         seen.len()
     ));
-    // Five in a row at each node, what was under way then, and the probes.
+    // Five consecutive failures per node, plus requests in flight and probes.
     assert!(failed < 80, "{failed} failed");
 }

@@ -1,5 +1,5 @@
-//! Backends that have too much to do, or fail fast: HAProxy that lets only some requests through to its
-//! server, and nginx that answers 500. The configuration is the example of the documentation.
+//! Runs the manual's example with overloaded or fast-failing backends: HAProxy with a concurrency
+//! limit, and nginx that returns 500.
 
 use std::net::SocketAddr;
 use std::process::Command;
@@ -14,10 +14,10 @@ use crate::harness::{Need, report, run, turn};
 use crate::pages::example_with;
 
 const NEEDS: [Need; 5] = [Need::Tool("wrk", "wrk"), HAPROXY, NGINX[0], NGINX[1], Need::IdleHost];
-/// Requests that each backend works at.
+/// The number of requests that each backend handles concurrently.
 const AT_ONCE: u64 = 8;
 
-/// The example of the manual with these backends, and where it listens.
+/// Starts the manual's example with these backends. Also returns the rule's address.
 fn example(backends: [SocketAddr; 2]) -> (Node, SocketAddr) {
     let example = example_with(&["balance: peak_ewma"]);
     let web = loopback();
@@ -28,7 +28,7 @@ fn example(backends: [SocketAddr; 2]) -> (Node, SocketAddr) {
     (Node::start(Host::here(), "n", &text), web)
 }
 
-/// Lets [`AT_ONCE`] requests through to `server`, and has the others wait.
+/// Passes [`AT_ONCE`] concurrent requests to `server` and queues the rest.
 fn busy(server: SocketAddr) -> Server {
     let address = loopback();
     let sections = format!(
@@ -38,7 +38,7 @@ fn busy(server: SocketAddr) -> Server {
     Server::haproxy(address, &sections)
 }
 
-/// What `wrk` says of so many clients.
+/// Runs `wrk` with this many clients and returns its output.
 fn wrk(web: SocketAddr, path: &str, clients: u32, seconds: u32) -> String {
     let mut wrk = Command::new("wrk");
     wrk.args(["--threads", "1", "--connections", &clients.to_string(), "--timeout", "10s"]);
@@ -46,7 +46,7 @@ fn wrk(web: SocketAddr, path: &str, clients: u32, seconds: u32) -> String {
     run(&mut wrk, Duration::from_secs(60))
 }
 
-/// The number before `words`, or behind them.
+/// The number before or after `words`.
 fn number(text: &str, words: &str) -> u64 {
     let Some((before, after)) = text.split_once(words) else { return 0 };
     let behind = after.split_whitespace().next().and_then(|word| word.parse().ok());
@@ -78,9 +78,9 @@ fn the_limit_of_the_example_follows_what_the_backends_can_do() {
     report(&format!("adaptive limit: {median} of 100 requests at two backends, {answers} answers"));
     assert!(!said.contains("Non-2xx") && !said.contains("errors"), "{said}");
     assert!((AT_ONCE..AT_ONCE * 2 * 3).contains(&median), "{median} at once\n{said}");
-    // They can do 320 a second.
+    // The backends can serve 320 requests per second.
     assert!(answers > 3200 * 6 / 10, "{said}");
-    // Four at once, and the others wait their turn.
+    // Four requests run concurrently, and the rest are queued.
     let said = wrk(web, "/reports/delay/50ms", 16, 2);
     assert!(!said.contains("errors") && number(&said, " requests in") > 20, "{said}");
 }
@@ -97,6 +97,6 @@ fn a_backend_of_the_example_that_fails_fast_gets_hardly_anything() {
     let said = wrk(web, "/delay/10ms", 32, 3);
     let (all, failed) = (number(&said, " requests in"), number(&said, "Non-2xx or 3xx responses:"));
     report(&format!("a backend that fails fast: {failed} of {all} requests"));
-    // Without a measure against it nearly all would fail.
+    // A fast-failing backend would otherwise attract nearly all requests.
     assert!(failed > 0 && failed * 5 < all, "{said}");
 }

@@ -11,7 +11,7 @@ use crate::harness::node::{Node, SOON};
 use crate::harness::trio::Trio;
 use crate::harness::{Need, report, run, turn, until};
 
-/// How long the load goes on; `LOAD_SECONDS` says otherwise.
+/// The duration of the load. `LOAD_SECONDS` overrides it.
 pub(super) fn duration() -> Duration {
     let seconds = std::env::var("LOAD_SECONDS").ok();
     Duration::from_secs(seconds.map_or(8, |seconds| seconds.parse().expect("LOAD_SECONDS")))
@@ -25,7 +25,7 @@ fn no_request_fails_and_no_connection_ends_while_the_configuration_changes_every
     let address = |index: usize| backends[index % 3].address();
     let (mut node, web) = node(&[address(0), address(1)], &[]);
     let first = node.body().to_owned();
-    // Other backends, and a route, a limit or a header that comes and goes.
+    // Each step changes the backends and adds or removes a route, a limit or a header.
     let variant = |step: usize| {
         let route = |more: &str| {
             let backend = address(step);
@@ -73,7 +73,7 @@ fn no_request_fails_and_no_connection_ends_while_the_configuration_changes_every
     );
 }
 
-/// Of the configuration that runs.
+/// The digest of the running configuration.
 fn digest(node: &Node) -> String {
     node.view("status")["config"]["digest"].as_str().unwrap_or_default().to_owned()
 }
@@ -110,7 +110,7 @@ fn a_node_that_ends_answers_what_is_under_way_and_sends_its_clients_on() {
     let backend = Backend::http("b");
     let (mut ending, web) = node(&[backend.address()], &[]);
     let (_other, next) = node(&[backend.address()], &[]);
-    // These have an answer under way most of the time, and go on at the other node.
+    // These clients usually have a response in flight, and fail over to the other node.
     let load = Load::start(&[web, next], 16, Duration::ZERO);
     let slow = format!("http://{web}/delay/1500");
     let slow = thread::spawn(move || crate::tls::curl(&[&slow]));

@@ -1,5 +1,5 @@
-//! Clients that keep their connection and ask without a pause. Whatever goes wrong is noted, and so is
-//! every connection that was made: load generators connect again without a word.
+//! Keep-alive clients that send requests continuously. They record every failure and every new
+//! connection, whereas common load generators reconnect silently.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -10,10 +10,11 @@ use std::time::{Duration, Instant};
 
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// A request, and the length of its answer, where it is known.
+/// A request and the length of its response, if known.
 type Request = (Vec<u8>, Option<usize>);
 
-/// Requests of the kinds that differ on the way: with a body by `method`, and for one of `length`.
+/// Requests that take different paths through the proxy. Uploads use `method`, and the download has
+/// `length` bytes.
 fn requests(method: &str, length: usize) -> Vec<Request> {
     let get = |path: &str| format!("GET {path} HTTP/1.1\r\nHost: a\r\n\r\n").into_bytes();
     let post = |framing: &str, body: &[u8]| {
@@ -29,17 +30,17 @@ fn requests(method: &str, length: usize) -> Vec<Request> {
     ]
 }
 
-/// What the clients of a load have seen.
+/// The results of a load run.
 #[derive(Debug, Default)]
 pub(super) struct Seen {
     pub(super) answers: usize,
     pub(super) connections: usize,
-    /// When after the start, and what.
+    /// Each failure, with its time since the start.
     pub(super) faults: Vec<String>,
 }
 
 impl Seen {
-    /// Asserts that there was load, and that nobody saw a failure.
+    /// Asserts that requests were sent and that none failed.
     #[track_caller]
     pub(super) fn assert_flawless(&self) {
         let faults = &self.faults;
@@ -48,21 +49,21 @@ impl Seen {
     }
 }
 
-/// Clients at work until [`Load::stop`], or until dropped.
+/// Clients that run until [`Load::stop`] or until dropped.
 pub(super) struct Load {
     over: Arc<AtomicBool>,
     clients: Vec<JoinHandle<Seen>>,
 }
 
 impl Load {
-    /// `count` clients, each of which rests for `pause` between two requests. One whose connection
-    /// ends, as it was told or not, goes to the next address.
+    /// Starts `count` clients that wait for `pause` between requests. A client moves to the next
+    /// address when its connection closes, whether or not the close was announced.
     pub(super) fn start(addresses: &[SocketAddr], count: usize, pause: Duration) -> Load {
         Load::with(requests("POST", 70_000), addresses, count, pause)
     }
 
-    /// As [`Load::start`], with answers that a backend sends in one piece: of a longer one, half may
-    /// have come when it dies. Bodies are sent by `method`.
+    /// Like [`Load::start`], with responses that a backend sends in one write. A longer response
+    /// could be truncated when the backend dies. Uploads use `method`.
     pub(super) fn short(
         method: &str,
         addresses: &[SocketAddr],
@@ -143,7 +144,7 @@ fn work(
                 seen.faults
                     .push(format!("{:.3} s: {head}: {fault}", start.elapsed().as_secs_f64()));
                 address += 1;
-                // Else a node that is gone fills the memory.
+                // Without a delay, the errors from a dead node would exhaust memory.
                 thread::sleep(Duration::from_millis(50));
             }
         }
@@ -161,7 +162,8 @@ fn open(address: SocketAddr) -> Result<BufReader<TcpStream>, String> {
     Ok(BufReader::new(stream))
 }
 
-/// One request and its whole answer; the connection, unless it was told that it ends.
+/// Sends one request and reads the full response. Returns the connection unless the response
+/// announced a close.
 fn ask(
     mut line: BufReader<TcpStream>,
     request: &[u8],

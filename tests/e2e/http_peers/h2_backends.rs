@@ -1,4 +1,4 @@
-//! The example of the manual for backends that speak HTTP/2, before HAProxy.
+//! Runs the manual's example of HTTP/2 backends against HAProxy.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -16,7 +16,7 @@ fn the_example_is_served_by_the_version_that_it_names() {
     let Some(_turn) = turn(&needs) else { return };
     let certs = Certs::make();
     let (plain, secure) = (loopback(), loopback());
-    // It says by which version it was asked.
+    // HAProxy reports the HTTP version of the request.
     let sections = format!(
         "frontend f\n  mode http\n  bind {plain} proto h2\n  bind {secure} ssl crt {} alpn h2,http/1.1\n  \
          http-request return status 200 content-type text/plain lf-string \"%HV %HPO;\"\n",

@@ -1,5 +1,5 @@
-//! Retries under load: a backend that comes and goes costs no client an answer, and an outage of all
-//! of them is not multiplied.
+//! Retries under load: a flapping backend causes no client errors, and an outage of all backends
+//! causes no retry storm.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -18,7 +18,7 @@ use crate::harness::{Need, report, run, turn};
 use crate::pages::example_with;
 use crate::tls::{curl, rule};
 
-/// nginx that refuses every request in its own words, and what it writes of each.
+/// An nginx that rejects every request with its own response and logs each one.
 struct Refusing {
     address: SocketAddr,
     log: tempfile::TempDir,
@@ -48,7 +48,7 @@ fn no_request_fails_while_a_backend_dies_and_comes_back_every_few_seconds() {
     let Some(_turn) = turn(&[]) else { return };
     let mut backends = ["b1", "b2", "b3"].map(Backend::http);
     let addresses = backends.each_ref().map(Backend::address);
-    // What a killed backend was doing, nobody knows: a POST is repeated where the rule says so.
+    // A killed backend may have processed the request, so POST is retried only if configured.
     let rules = [("web", "retries: {}", "PUT"), ("all", "retries: { methods: all }", "POST")];
     let listen = [loopback(), loopback()];
     let text: String = rules
@@ -102,7 +102,7 @@ fn with_all_backends_refusing_their_load_grows_by_no_more_than_the_budget() {
     let tries: usize = backends.iter().map(Refusing::requests).sum();
     let no_budget = node.metric("tidegate_retries_total", &["result=\"no_budget\""]).unwrap();
     report(&format!("outage: {answers} answers, {tries} tries, {no_budget} without a budget"));
-    // With what was under way when the clients left.
+    // Allow for requests in flight when the clients disconnected.
     let most = answers + answers / 5 + 2 * 8;
     assert!(
         (answers + answers / 10..=most).contains(&tries),
@@ -128,7 +128,7 @@ fn the_example_of_the_page_hides_a_backend_that_refuses() {
         assert!(example.contains(written), "{written} is not in the example");
         example = example.replace(written, &ours.to_string());
     }
-    // A TCP check calls both backends well.
+    // A TCP health check considers both backends healthy.
     let node = Node::start(Host::here(), "n", &example);
     let posted = ["--data", "item=1"];
     for round in 0..4 {

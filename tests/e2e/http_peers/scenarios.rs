@@ -1,5 +1,5 @@
-//! Messages to the byte, from both sides: `varnishtest` plays the client and the backend of each
-//! file in `scenarios/`. `${web}` is where the rule listens, `${backend}` where it finds its backend.
+//! Byte-exact message tests: `varnishtest` plays the client and the backend for each file in
+//! `scenarios/`. `${web}` is the rule's address, and `${backend}` is the backend's address.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use crate::harness::node::Node;
 use crate::harness::server::loopback;
 use crate::harness::{Need, repository, try_run, turn};
 
-/// What one scenario may take.
+/// The timeout of one scenario.
 const LIMIT: Duration = Duration::from_secs(20);
 
 struct Scenario {
@@ -28,7 +28,7 @@ impl Scenario {
         Scenario { name, file, web: loopback(), backend: loopback() }
     }
 
-    /// Each has a rule of its own: a backend that misbehaved is nobody else's.
+    /// Each scenario has its own rule, so that a misbehaving backend affects no other scenario.
     fn rule(&self) -> String {
         let Scenario { name, web, backend, .. } = self;
         format!(
@@ -43,7 +43,7 @@ impl Scenario {
         )
     }
 
-    /// What went wrong.
+    /// Runs the scenario and returns any failure.
     fn play(&self) -> Result<(), String> {
         let Scenario { name, file, web, backend } = self;
         let mut command = Command::new("varnishtest");
@@ -51,7 +51,7 @@ impl Scenario {
         let output =
             try_run(&mut command, LIMIT).ok_or_else(|| format!("{name}: took too long"))?;
         let said = String::from_utf8_lossy(&output.stdout);
-        // A scenario that it skips has shown nothing.
+        // A skipped scenario does not count as passed.
         let passed = output.status.success() && said.contains(" passed ");
         passed.then_some(()).ok_or_else(|| format!("{name}:\n{said}"))
     }

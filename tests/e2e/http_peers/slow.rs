@@ -1,5 +1,5 @@
-//! `slowhttptest`: clients that send a byte now and then, or read one. They are ended in time, and
-//! nobody else notices them.
+//! Slow senders and readers, simulated by `slowhttptest`. They must time out without affecting
+//! other clients.
 
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -14,10 +14,10 @@ use crate::harness::server::loopback;
 use crate::harness::{Need, report, turn, until};
 use crate::tls::rule;
 
-/// How many of each kind there are.
+/// The number of clients of each kind.
 const COUNT: usize = 60;
 
-/// Killed on drop: slow readers never come to the end of what the kernel holds for them.
+/// Killed on drop, because slow readers never drain their kernel buffers.
 struct Slow(Child);
 
 impl Slow {
@@ -67,7 +67,7 @@ fn slow_clients_are_ended_in_time_and_others_do_not_notice() {
     report(&format!("slow clients: gone after {took:.2?}, {} answers to others", seen.answers));
     seen.assert_flawless();
     assert_eq!(seen.connections, 4, "every other client has kept its connection");
-    // What it has logged is in the file once it has ended.
+    // Stopping the node flushes its log to the file.
     node.signal(libc::SIGTERM);
     node.wait_exit(SOON);
     let log = std::fs::read_to_string(log.path()).unwrap();

@@ -1,4 +1,4 @@
-//! WebSockets: client and server of a library that others use, with a rule in between.
+//! WebSockets through a rule, with a third-party library as client and server.
 
 use std::io::{self, Cursor, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -52,7 +52,7 @@ impl<S: Write> Write for Eager<S> {
     }
 }
 
-/// A server that greets at once, sends every message back, and closes when it hears `enough`.
+/// A server that greets immediately, echoes every message, and closes when it receives `enough`.
 fn server() -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
@@ -80,7 +80,7 @@ fn serve(stream: TcpStream) -> Result<(), Error> {
     }
 }
 
-/// All that a client of a chat may do.
+/// Exercises everything that a chat client might do.
 fn converse<S: Read + Write>(stream: S) {
     let eager = Eager::new(stream, Role::Client, "early");
     let (mut socket, answer) = match tungstenite::client("ws://localhost/chat?room=1", eager) {
@@ -97,11 +97,11 @@ fn converse<S: Read + Write>(stream: S) {
     assert_eq!(hear(None).unwrap(), Message::text("welcome"));
     assert_eq!(hear(None).unwrap(), Message::text("early"));
     assert_eq!(hear(Some(Message::Ping("p".into()))).unwrap(), Message::Pong("p".into()));
-    // Enough for the relay to let the kernel carry it.
+    // Large enough for the relay to use splice.
     let large: Vec<u8> = (0..5_000_000_u32).map(|index| (index % 251) as u8).collect();
     let message = Message::binary(large);
     assert!(hear(Some(message.clone())).unwrap() == message, "5 MB come back as they were");
-    // The server's reason arrives, and the connection ends in order.
+    // The server's close reason arrives, and the connection closes cleanly.
     let closed = hear(Some(Message::text("enough"))).unwrap();
     let Message::Close(Some(frame)) = closed else { panic!("{closed:?}") };
     assert_eq!((frame.code, frame.reason.as_str()), (CloseCode::Policy, "as you wish"));

@@ -1,48 +1,48 @@
-//! Who comes when, to which node: drawn beforehand from one seed, so that the central bucket and the
-//! cluster are offered the very same.
+//! Arrival times and target nodes, generated in advance from one seed so that the reference bucket
+//! and the cluster receive identical load.
 
 use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-/// A client comes.
+/// The arrival of one client.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Arrival {
-    /// From the beginning.
+    /// The time since the start of the run.
     pub(crate) at: Duration,
     /// Which node it is sent to.
     pub(crate) node: usize,
 }
 
-/// A stretch of load.
+/// A period of constant load.
 #[derive(Clone, Debug)]
 pub(crate) struct Stretch {
     pub(crate) seconds: f64,
-    /// Arrivals a second, all nodes together.
+    /// Arrivals per second across all nodes.
     pub(crate) rate: f64,
     /// Each node's weight.
     pub(crate) weights: Vec<f64>,
 }
 
-/// `rate` a second for `seconds`, evenly over the nodes.
+/// `rate` arrivals per second for `seconds`, spread evenly over the nodes.
 pub(crate) fn even(nodes: usize, rate: f64, seconds: f64) -> Stretch {
     Stretch { seconds, rate, weights: vec![1.0; nodes] }
 }
 
-/// The same with nine tenths at one node.
+/// Like `even`, with 90% of arrivals at node `to`.
 pub(crate) fn skewed(nodes: usize, to: usize, rate: f64, seconds: f64) -> Stretch {
     let other = 0.1 / (nodes - 1) as f64;
     let weights = (0..nodes).map(|node| if node == to { 0.9 } else { other }).collect();
     Stretch { seconds, rate, weights }
 }
 
-/// Nobody.
+/// A period without arrivals.
 pub(crate) fn idle(nodes: usize, seconds: f64) -> Stretch {
     even(nodes, 0.0, seconds)
 }
 
-/// Arrivals of one stretch after the other, independent of each other (exponential gaps).
+/// Generates Poisson arrivals (exponential gaps) for each stretch in sequence.
 pub(crate) fn draw(seed: u64, stretches: &[Stretch]) -> Vec<Arrival> {
     let mut rng = StdRng::seed_from_u64(seed);
     let (mut all, mut begin) = (Vec::new(), 0.0);
@@ -50,7 +50,7 @@ pub(crate) fn draw(seed: u64, stretches: &[Stretch]) -> Vec<Arrival> {
         let (end, whole) = (begin + stretch.seconds, stretch.weights.iter().sum::<f64>());
         let mut at = begin;
         loop {
-            // An idle stretch's next arrival is infinitely far.
+            // The gap is infinite in an idle stretch.
             at += -(1.0 - rng.random::<f64>()).ln() / stretch.rate;
             if at >= end {
                 break;
@@ -68,7 +68,7 @@ pub(crate) fn draw(seed: u64, stretches: &[Stretch]) -> Vec<Arrival> {
     all
 }
 
-/// `number` at once, at one node.
+/// `number` simultaneous arrivals at one node.
 pub(crate) fn burst(at: f64, node: usize, number: usize) -> Vec<Arrival> {
     vec![Arrival { at: Duration::from_secs_f64(at), node }; number]
 }

@@ -1,4 +1,4 @@
-//! What a run is measured by: the bars of the design, from what the clients saw.
+//! Accuracy metrics for the design targets, computed from the clients' observations.
 
 use std::time::Duration;
 
@@ -11,9 +11,9 @@ pub(crate) struct Limit {
     pub(crate) burst: f64,
 }
 
-/// How far the fullest window of this length was above what the limit allows in it, as a share. A
-/// connection counts when it was begun and decided inside, so what is said to be above was above,
-/// however busy the machine.
+/// The fraction by which the busiest window of this length exceeded the limit. A connection counts
+/// only if it both started and was decided within the window, so a busy host cannot inflate the
+/// result.
 pub(crate) fn worst_window(tries: &[Try], limit: Limit, window: Duration) -> f64 {
     let admitted: Vec<&Try> = tries.iter().filter(|one| one.fate == Fate::Admitted).collect();
     let mut starts: Vec<Duration> = admitted.iter().map(|one| one.start).collect();
@@ -22,20 +22,20 @@ pub(crate) fn worst_window(tries: &[Try], limit: Limit, window: Duration) -> f64
     ends.sort();
     let fullest = starts.iter().enumerate().map(|(before, start)| {
         let decided = ends.partition_point(|end| *end <= *start + window);
-        // Those that began earlier and were decided even later than the window are few.
+        // This undercounts by the few connections that span the entire window.
         decided.saturating_sub(before)
     });
     let allowed = limit.rate * window.as_secs_f64() + limit.burst;
     fullest.max().unwrap_or(0) as f64 / allowed - 1.0
 }
 
-/// Admitted between two moments, by when they were decided.
+/// The number of connections admitted between `from` and `until`, by decision time.
 pub(crate) fn admitted(tries: &[Try], from: Duration, until: Duration) -> usize {
     let within = |one: &&Try| one.fate == Fate::Admitted && one.end >= from && one.end < until;
     tries.iter().filter(within).count()
 }
 
-/// Which a single bucket would have admitted of the same arrivals.
+/// Whether a single token bucket would have admitted each of the same arrivals.
 pub(crate) fn central(tries: &[Try], limit: Limit) -> Vec<bool> {
     let mut order: Vec<usize> = (0..tries.len()).collect();
     order.sort_by_key(|index| tries[*index].start);
@@ -53,8 +53,8 @@ pub(crate) fn central(tries: &[Try], limit: Limit) -> Vec<bool> {
     admitted
 }
 
-/// Refused beyond what the single bucket refuses of the same: how many between two moments, of how
-/// many that came. Below the limit these are the false rejections.
+/// Rejections in excess of a single bucket's, and the total arrivals, in an interval. Below the
+/// limit, these are the false rejections.
 pub(crate) fn false_rejections(
     tries: &[Try],
     limit: Limit,
@@ -73,8 +73,8 @@ pub(crate) fn false_rejections(
     (usize::saturating_sub(refused, rightly), asked)
 }
 
-/// Jain's index of fairness between nodes that were asked (Jain, Chiu, Hawe 1984): of what each
-/// admitted over its max-min fair share of what all admitted.
+/// Jain's fairness index (Jain, Chiu, Hawe 1984) over the nodes that received load. Each node's
+/// value is its admissions divided by its max-min fair share of all admissions.
 pub(crate) fn fairness(tries: &[Try], nodes: usize, from: Duration, until: Duration) -> f64 {
     let count = |node: usize| {
         let within = |one: &&Try| one.node == node && one.start >= from && one.start < until;
@@ -97,7 +97,7 @@ pub(crate) fn fairness(tries: &[Try], nodes: usize, from: Duration, until: Durat
     sum * sum / (of_fair.len() as f64 * squares)
 }
 
-/// The value below which this share of all lies.
+/// The quantile of `values` at the fraction `share`.
 pub(crate) fn quantile(mut values: Vec<Duration>, share: f64) -> Duration {
     values.sort();
     let at = (values.len().saturating_sub(1)) as f64 * share;
@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn the_fullest_window_counts_what_was_begun_and_decided_in_it() {
-        // 20 a second are 20 in any second, where 15 are allowed.
+        // Every one-second window has 20 admissions, where 15 are allowed.
         let all = tries(50, 200, |_| Fate::Admitted);
         let worst = worst_window(&all, LIMIT, Duration::from_secs(1));
         assert!((worst - (20.0 / 15.0 - 1.0)).abs() < 0.01, "{worst}");

@@ -1,5 +1,5 @@
-//! A cluster of real processes in a network namespace of its own: nodes at 127.0.0.1, .2, … whose
-//! gossip can be lost or cut, one echo backend, and a rule for every limit that is tried.
+//! A cluster of real processes in a private network namespace: nodes at 127.0.0.1, .2, … whose
+//! gossip can be dropped or partitioned, one echo backend, and one rule per limit under test.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -19,19 +19,19 @@ use crate::harness::host::Host;
 use crate::harness::node::Node;
 use crate::harness::{Need, run, until};
 
-/// What a field needs.
+/// The requirements of a `Field`.
 pub(crate) const NEEDS: [Need; 4] =
     [Need::Root, Need::Tool("ip", "iproute2"), Need::Tool("iptables", "iptables"), Need::IdleHost];
 
-/// Followed by the process's id, so that runs beside each other do not meet.
+/// The namespace prefix. The process ID is appended so that concurrent runs do not collide.
 const SPACE: &str = "tglimits-";
 const SOON: Duration = Duration::from_secs(20);
 const BACKEND: u16 = 8081;
 const GOSSIP: u16 = 9090;
-/// Rules listen from here on, in their order.
+/// The port of the first rule. Further rules use consecutive ports.
 const WEB: u16 = 8100;
 
-/// A rule, its limit, and what else is written in its `rate_limit`.
+/// A rule, its limit and any additional `rate_limit` settings.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rule {
     pub(crate) name: &'static str,
@@ -39,12 +39,12 @@ pub(crate) struct Rule {
     pub(crate) extra: &'static str,
 }
 
-/// The namespace; goes on drop.
+/// The network namespace, deleted on drop.
 struct Space(String);
 
 impl Space {
     fn new() -> Space {
-        // What runs that were killed may have left.
+        // Clean up after previous runs that were killed.
         let listed = run(Command::new("ip").args(["netns", "list"]), SOON);
         for name in listed.lines().filter_map(|line| line.split_whitespace().next()) {
             let of = name.strip_prefix(SPACE);
@@ -81,10 +81,10 @@ pub(crate) struct Field {
     _space: Space,
 }
 
-/// Something that is done to the field at a time of a run, in seconds.
+/// An action on the cluster, with its time in seconds from the start of a run.
 pub(crate) type Act<'a> = (f64, Box<dyn FnOnce(&mut Field) + 'a>);
 
-/// What a run gave.
+/// The results of a run.
 pub(crate) struct Run {
     pub(crate) tries: Vec<Try>,
     /// Wall clock at the run's time 0.
@@ -92,7 +92,7 @@ pub(crate) struct Run {
 }
 
 impl Field {
-    /// Starts everything, with sealed gossip, and waits until all see each other.
+    /// Starts the cluster with encrypted gossip and waits until all nodes see each other.
     pub(crate) fn start(nodes: usize, rules: &[Rule]) -> Field {
         let space = Space::new();
         let host = Host::netns(format!("/run/netns/{}", space.0));
@@ -152,12 +152,12 @@ impl Field {
         thread::sleep(Duration::from_millis(2500));
     }
 
-    /// Clients of a rule come as drawn, and the acts are done meanwhile.
+    /// Sends `arrivals` to a rule and performs `acts` at their scheduled times.
     pub(crate) fn run(&mut self, rule: &str, arrivals: &[Arrival], acts: Vec<Act<'_>>) -> Run {
         let found = self.rules.iter().find(|(known, _)| known.name == rule);
         let targets = Arc::clone(&found.expect("a rule of the field").1);
         let host = self.host.clone();
-        // Everybody is there before the first comes.
+        // Allow time for setup before the first arrival.
         let began = Instant::now() + Duration::from_millis(100);
         let unix = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970");
         let tries = thread::scope(|scope| {
@@ -172,20 +172,20 @@ impl Field {
         Run { tries, began: unix + Duration::from_millis(100) }
     }
 
-    /// As `kill -9`; clients are sent elsewhere from then on.
+    /// Kills a node with SIGKILL and sends its clients to other nodes.
     pub(crate) fn kill(&mut self, node: usize) {
         self.rules.iter().for_each(|(_, targets)| targets.set_used(node, false));
         self.nodes[node].kill();
     }
 
-    /// Starts it again; clients come as soon as it listens.
+    /// Restarts a node. It receives clients as soon as it listens.
     pub(crate) fn restart(&mut self, node: usize) {
         self.nodes[node].relaunch();
         self.nodes[node].wait_ready();
         self.rules.iter().for_each(|(_, targets)| targets.set_used(node, true));
     }
 
-    /// The nodes that keep books on the only key that is in use: its owner and the owner's backup.
+    /// The nodes that hold counters for the only key in use: its owner and its backup.
     pub(crate) fn owners(&self) -> Vec<usize> {
         let keeps = |node: &usize| {
             let books = self.nodes[*node].metric("tidegate_limit_books_keys", &[]);
@@ -194,14 +194,14 @@ impl Field {
         (0..self.nodes.len()).filter(keeps).collect()
     }
 
-    /// This share of all gossip is lost, at random.
+    /// Drops this fraction of gossip datagrams at random.
     pub(crate) fn lose(&self, share: f64) {
         self.iptables(&format!(
             "-A INPUT -p udp -m statistic --mode random --probability {share} -j DROP"
         ));
     }
 
-    /// Even and odd nodes do not hear each other any more.
+    /// Partitions the even nodes from the odd nodes.
     pub(crate) fn cut(&self) {
         self.between_halves("-I");
     }
@@ -211,7 +211,7 @@ impl Field {
         self.between_halves("-D");
     }
 
-    /// Inserts or deletes what keeps the gossip of even and odd nodes apart.
+    /// Inserts or deletes the firewall rules that block gossip between even and odd nodes.
     fn between_halves(&self, change: &str) {
         for one in 0..self.nodes.len() {
             for other in (0..self.nodes.len()).filter(|other| (one + other) % 2 == 1) {

@@ -1,9 +1,9 @@
-//! Real connections, offered at the times that were drawn, whatever becomes of the earlier ones.
+//! An open-loop load generator: connections start on schedule, regardless of earlier outcomes.
 //!
-//! One thread with a runtime of its own, and for every connection a task: connect, wait for the
-//! backend's first bytes (admitted) or for the end (refused), and go by a reset, which leaves no port
-//! waiting. When it was begun and when it was decided is noted at this end, so that a busy machine
-//! widens what is known of the moment of decision but never moves it.
+//! One thread with its own runtime runs a task per connection. The task connects, waits for the
+//! backend's first bytes (admitted) or EOF (rejected), and closes with a reset to avoid TIME_WAIT.
+//! The client records the start and end times, so a busy host widens the interval but the interval
+//! always contains the decision.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,38 +18,38 @@ use tokio::time::{sleep_until, timeout};
 use super::arrivals::Arrival;
 use crate::harness::host::Host;
 
-/// What a client waits for anything.
+/// The timeout of each client operation.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// Connections under way at most: descriptors are not endless. Who comes on top is turned away here.
+/// Maximum connections in flight, to bound file descriptors. Further arrivals are dropped locally.
 const MOST_UNDER_WAY: usize = 8000;
 
-/// What became of a connection.
+/// The outcome of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fate {
-    /// The backend spoke.
+    /// The backend sent data.
     Admitted,
-    /// Closed in order, without a word.
+    /// Closed cleanly without data.
     Refused,
-    /// Anything else: nobody listens there, reset, no answer in time.
+    /// Any other outcome: connection refused, reset or timeout.
     Lost,
 }
 
 /// One connection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Try {
-    /// Which node was asked.
+    /// The index of the target node.
     pub(crate) node: usize,
-    /// Behind its time.
+    /// How far behind schedule the connection started.
     pub(crate) late: Duration,
-    /// Not decided before this.
+    /// The earliest possible time of the decision.
     pub(crate) start: Duration,
-    /// Not decided after this.
+    /// The latest possible time of the decision.
     pub(crate) end: Duration,
     pub(crate) fate: Fate,
 }
 
-/// Where the nodes listen, and which of them clients are sent to: a balancer in front takes out
-/// those that are known to be dead.
+/// The node addresses, and which nodes receive clients. This models a load balancer in front that
+/// removes dead nodes.
 #[derive(Debug)]
 pub(crate) struct Targets {
     addresses: Vec<SocketAddr>,
@@ -62,7 +62,7 @@ impl Targets {
         Targets { addresses, used }
     }
 
-    /// Clients are sent to this node, or to the next one instead.
+    /// Sets whether this node receives clients. If not, they go to the next node.
     pub(crate) fn set_used(&self, node: usize, used: bool) {
         self.used[node].store(used, Ordering::Relaxed);
     }
@@ -75,7 +75,7 @@ impl Targets {
     }
 }
 
-/// Offers all arrivals from the host, `began` being their time 0; returns when all are decided.
+/// Sends all arrivals from the host, timed from `began`. Returns when all have an outcome.
 pub(crate) fn offer(
     host: &Host,
     targets: &Arc<Targets>,
@@ -96,7 +96,7 @@ async fn offer_all(targets: &Arc<Targets>, arrivals: &[Arrival], began: Instant)
         if due > Instant::now() {
             sleep_until(due.into()).await;
         } else if tasks.len() % 64 == 0 {
-            // Late: those that are under way get their turn all the same.
+            // Let connections in flight make progress even when behind schedule.
             tokio::task::yield_now().await;
         }
         if under_way.load(Ordering::Relaxed) >= MOST_UNDER_WAY {
@@ -128,7 +128,7 @@ async fn one(address: SocketAddr) -> Fate {
         Ok(_) => Fate::Admitted,
         Err(_) => Fate::Lost,
     };
-    // Closed by a reset: thousands of ports would otherwise wait for a minute.
+    // Close with a reset. Otherwise thousands of ports would stay in TIME_WAIT for a minute.
     let _ = socket2::SockRef::from(&stream).set_linger(Some(Duration::ZERO));
     fate
 }

@@ -1,5 +1,5 @@
-//! What limits are put through, as in `tests/cluster/scenarios.rs`, with real connections: every
-//! function runs one scenario and gives its figures.
+//! Rate limit scenarios as in `tests/cluster/scenarios.rs`, but with real connections. Each
+//! function runs one scenario and returns its measurements.
 
 use std::time::Duration;
 
@@ -10,30 +10,30 @@ use super::offer::{Fate, Try};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// The design's figures: 1000/s with a burst of 200.
+/// The design's reference limit: 1000/s with a burst of 200.
 pub(crate) const WEB: Rule = Rule { name: "web", limit: limit(1000.0, 200.0), extra: "" };
-/// Smaller, so that ten and a hundred times of them can be offered on one machine.
+/// A lower limit, so that one host can generate 10 or 100 times its rate.
 pub(crate) const MIDDLE: Rule =
     Rule { name: "middle", limit: limit(300.0, 60.0), extra: ", consistency: optimistic" };
 pub(crate) const SMALL: Rule =
     Rule { name: "small", limit: limit(100.0, 20.0), extra: ", consistency: optimistic" };
-/// Each side of a cut keeps its share.
+/// Each side of a partition keeps its share of the limit.
 pub(crate) const SHARED: Rule =
     Rule { name: "shared", limit: limit(1000.0, 200.0), extra: ", on_partition: proportional" };
-/// A fixed window of a second.
+/// A fixed window of one second.
 pub(crate) const WINDOW: Rule = Rule {
     name: "window",
     limit: limit(1000.0, 0.0),
     extra: "type: fixed_window, limit: 1000, window: 1s",
 };
-/// Tiny ones, strict by themselves.
+/// Very low limits, which are enforced strictly by default.
 pub(crate) const TINY: [Rule; 3] = [
     Rule { name: "five", limit: limit(5.0, 5.0), extra: ", consistency: strict" },
     Rule { name: "one", limit: limit(1.0, 1.0), extra: ", consistency: strict" },
     Rule { name: "twenty", limit: limit(20.0, 10.0), extra: ", consistency: strict" },
 ];
 
-/// All rules of a field on which every scenario but a kill can be run.
+/// The rules needed to run every scenario except those that kill nodes.
 pub(crate) fn all_rules() -> Vec<Rule> {
     [WEB, MIDDLE, SMALL, SHARED, WINDOW].into_iter().chain(TINY).collect()
 }
@@ -83,10 +83,10 @@ impl Pattern {
     }
 }
 
-/// The connections of a run between two seconds of it, refused and asked.
+/// The numbers of rejected and attempted connections in an interval of a run.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Refused {
-    /// Beyond what one bucket would have refused of the same arrivals.
+    /// Rejections in excess of a single bucket's for the same arrivals.
     pub(crate) falsely: usize,
     pub(crate) asked: usize,
 }
@@ -103,7 +103,7 @@ fn refused(run: &Run, limit: Limit, from: f64, until: f64) -> Refused {
     Refused { falsely, asked }
 }
 
-/// Worst second and worst ten seconds.
+/// The worst overshoot in 1 s and in 10 s.
 fn worst(run: &Run, limit: Limit) -> (f64, f64) {
     let tries = &run.tries;
     (bars::worst_window(tries, limit, SECOND), bars::worst_window(tries, limit, 10 * SECOND))
@@ -118,7 +118,8 @@ impl Field {
         draw(1, &[even(self.nodes.len(), rate, seconds)])
     }
 
-    /// Three times the limit: the share of it that was admitted in ten seconds after the first three.
+    /// Offers three times the limit. Measures admissions against the limit for 10 s, after a 3 s
+    /// warm-up.
     pub(crate) fn steady(&mut self) -> (f64, Run) {
         let arrivals = self.steady_load(3.0 * WEB.limit.rate, 13.0);
         let run = self.run(WEB.name, &arrivals, Vec::new());
@@ -126,7 +127,8 @@ impl Field {
         (admitted as f64 / (10.0 * WEB.limit.rate), run)
     }
 
-    /// Three times the limit in a pattern: worst windows, and fairness between nodes.
+    /// Offers three times the limit in a pattern. Returns the worst overshoots and the fairness
+    /// index.
     pub(crate) fn overload(&mut self, pattern: Pattern) -> ((f64, f64), f64) {
         let nodes = self.nodes.len();
         let arrivals = draw(2, &pattern.stretches(nodes, 3.0 * WEB.limit.rate, 14));
@@ -135,8 +137,8 @@ impl Field {
         (worst(&run, WEB.limit), fairness)
     }
 
-    /// A rule's limit many times over, from idle; also how much of it could be offered, and how late
-    /// clients came.
+    /// Offers `times` the limit, starting from idle. Returns the worst overshoots, how much of the
+    /// load was generated, and how far clients lagged behind schedule.
     pub(crate) fn flash(&mut self, rule: Rule, times: f64) -> ((f64, f64), f64, Duration) {
         let arrivals = self.steady_load(times * rule.limit.rate, 11.0);
         let run = self.run(rule.name, &arrivals, Vec::new());
@@ -145,14 +147,14 @@ impl Field {
         (worst(&run, rule.limit), offered, bars::quantile(late, 0.99))
     }
 
-    /// A share of the limit in a pattern.
+    /// Offers a fraction of the limit in a pattern.
     pub(crate) fn below(&mut self, pattern: Pattern, share: f64) -> Refused {
         let stretches = pattern.stretches(self.nodes.len(), share * WEB.limit.rate, 10);
         let run = self.run(WEB.name, &draw(3, &stretches), Vec::new());
         refused(&run, WEB.limit, 0.0, 10.0)
     }
 
-    /// The whole burst over one node at once, each second over another.
+    /// Sends the full burst to a single node, choosing a different node each second.
     pub(crate) fn bursts(&mut self) -> Refused {
         let nodes = self.nodes.len();
         let number = WEB.limit.burst as usize;
@@ -162,7 +164,7 @@ impl Field {
         refused(&run, WEB.limit, 0.0, 11.0)
     }
 
-    /// Even and odd nodes apart from the third second to the eighteenth: the run.
+    /// Partitions even from odd nodes between seconds 3 and 18 of the run.
     fn partition(&mut self, rule: Rule, share: f64, more: f64) -> Run {
         let arrivals = self.steady_load(share * rule.limit.rate, 18.0 + more);
         let acts: Vec<Act<'_>> = vec![
@@ -172,14 +174,15 @@ impl Field {
         self.run(rule.name, &arrivals, acts)
     }
 
-    /// Apart below the limit: refused while they were, and from the heal on.
+    /// A partition below the limit. Returns the rejections during the partition and after it heals.
     pub(crate) fn partition_below(&mut self) -> (Refused, Refused) {
         let run = self.partition(WEB, 0.8, 12.0);
         (refused(&run, WEB.limit, 8.0, 18.0), refused(&run, WEB.limit, 18.0, 30.0))
     }
 
-    /// Apart above the limit: what both sides admitted in ten seconds against the limit of each, and
-    /// from the heal to the last half second a tenth above one limit.
+    /// A partition above the limit. Returns the overshoot of both sides over 10 s, relative to one
+    /// limit per side, and the time from healing to the last 500 ms window that is over 10% above
+    /// the limit.
     pub(crate) fn partition_above(&mut self) -> (f64, Duration) {
         let run = self.partition(WEB, 3.0, 12.0);
         let tries = &run.tries;
@@ -195,16 +198,17 @@ impl Field {
         (apart / (20.0 * WEB.limit.rate) - 1.0, converged)
     }
 
-    /// Apart, with a limit that is shared in proportion: both sides' ten seconds against one limit.
+    /// A partition with a proportionally shared limit. Compares the admissions of both sides over
+    /// 10 s with a single limit.
     pub(crate) fn partition_shared(&mut self) -> f64 {
         let run = self.partition(SHARED, 3.0, 1.0);
         let apart = bars::admitted(&run.tries, secs(8), secs(18)) as f64;
         apart / (10.0 * SHARED.limit.rate + SHARED.limit.burst) - 1.0
     }
 
-    /// At a share of the limit, the owner of the key, or its backup, is killed after five seconds and
-    /// starts again five seconds later. Before, all of the limit is used up, so that there is something
-    /// to own. On a field without other keys.
+    /// Offers a fraction of the limit, kills the key's owner or backup after 5 s, and restarts it 5
+    /// s later. The limit is exhausted first so that the key has an owner. No other key may be in
+    /// use.
     pub(crate) fn owner_killed(&mut self, backup: bool, share: f64) -> ((f64, f64), Refused) {
         let nodes = self.nodes.len();
         let first = even(nodes, share.max(1.5) * WEB.limit.rate, 3.0);
@@ -226,7 +230,7 @@ impl Field {
         (worst(&run, WEB.limit), refused(&run, WEB.limit, 5.0, 20.0))
     }
 
-    /// At a share of the limit, every node is killed in turn for four seconds, and starts again.
+    /// Offers a fraction of the limit while each node in turn is killed and restarted after 4 s.
     pub(crate) fn each_killed(&mut self, share: f64) -> ((f64, f64), Refused) {
         let nodes = self.nodes.len();
         let end = 4.0 + 8.0 * nodes as f64;
@@ -241,7 +245,7 @@ impl Field {
         (worst(&run, WEB.limit), refused(&run, WEB.limit, 0.0, end))
     }
 
-    /// A fixed window of a second at three times its limit: the fullest second of the clock.
+    /// Offers three times the limit of a 1 s fixed window. Measures the busiest wall-clock second.
     pub(crate) fn window(&mut self) -> f64 {
         let arrivals = self.steady_load(3.0 * WINDOW.limit.rate, 10.0);
         let run = self.run(WINDOW.name, &arrivals, Vec::new());
@@ -255,8 +259,8 @@ impl Field {
         fullest as f64 / WINDOW.limit.rate - 1.0
     }
 
-    /// A tiny limit at five times its rate: tokens above it in the worst second and ten seconds, and
-    /// what the decision took in the median.
+    /// Offers five times a very low limit. Returns the excess tokens in the worst 1 s and 10 s, and
+    /// the median decision latency.
     pub(crate) fn tiny(&mut self, rule: Rule) -> ((f64, f64), Duration) {
         let arrivals = self.steady_load(5.0 * rule.limit.rate, 20.0);
         let run = self.run(rule.name, &arrivals, Vec::new());

@@ -1,12 +1,12 @@
-//! The table of `docs/internals/limits.md` from real processes:
+//! Generates the table in `docs/internals/limits.md` from real processes:
 //!
 //! ```text
 //! cargo build --profile dist
 //! TIDEGATE_BIN=target/dist/tidegate cargo test --test e2e -- --ignored --nocapture the_table_of_real_processes
 //! ```
 //!
-//! Some twenty minutes. `LIMITS_ROWS=flash` measures only rows whose name has the word in it, and
-//! writes nothing. The page is written after each column.
+//! The run takes about 20 minutes and updates the page after each column. `LIMITS_ROWS=flash`
+//! measures only the rows whose name contains that word, and writes nothing.
 
 use std::fmt::Write as _;
 
@@ -44,7 +44,7 @@ const PLACES: [Place; 3] = [
     Place { nodes: 10, loss: 0.05 },
 ];
 
-/// One row: its name, its bar, and how it is measured on a field.
+/// A table row: its name, its target and its measurement function.
 struct Row {
     what: String,
     bar: &'static str,
@@ -59,7 +59,7 @@ fn row(
     Row { what: what.into(), bar, measure: Box::new(measure) }
 }
 
-/// What one field can be put through in turn.
+/// The scenarios that can run in sequence on one cluster.
 fn rows() -> Vec<Row> {
     let mut rows = vec![row("3x demand for 10 s, against 10 R", "±2 %", |field| {
         percent(field.steady().0 - 1.0)
@@ -129,7 +129,7 @@ fn rows() -> Vec<Row> {
     rows
 }
 
-/// What takes a field without other keys, so that their owner can be told.
+/// The scenarios that need a cluster with no other keys, so that the key's owner can be identified.
 fn kills() -> Vec<Row> {
     let killed = |share: f64| {
         move |field: &mut Field| {
@@ -193,7 +193,7 @@ fn the_table_of_real_processes() {
         for (at, row) in kills.iter().enumerate() {
             measured(rows.len() + at, row, &mut place.field(&[WEB]));
         }
-        // A run that is ended early has measured something.
+        // Keep partial results in case the run is interrupted.
         let table = table(&rows, &kills, &cells);
         report(&format!("\n{table}"));
         if wanted.is_empty() {
@@ -202,7 +202,7 @@ fn the_table_of_real_processes() {
     }
 }
 
-/// Of the places that were measured.
+/// Formats the columns measured so far.
 fn table(rows: &[Row], kills: &[Row], cells: &[Vec<String>]) -> String {
     let measured = cells.first().map_or(0, Vec::len);
     let names: Vec<String> = PLACES[..measured].iter().map(|place| place.name()).collect();
@@ -214,7 +214,7 @@ fn table(rows: &[Row], kills: &[Row], cells: &[Vec<String>]) -> String {
     table
 }
 
-/// Between the markers of the page.
+/// Writes the table between the page's markers.
 fn write(table: &str) {
     let path = repository().join("docs/internals/limits.md");
     let page = std::fs::read_to_string(&path).expect("the page");

@@ -22,7 +22,7 @@ const TOKEN: &str = "Authorization: Bearer secret\r\n";
 struct Response {
     status: u16,
     headers: Vec<String>,
-    /// Of a stream, the data of its first message.
+    /// For a stream, the data of its first message.
     body: String,
 }
 

@@ -1,4 +1,4 @@
-//! nginx and HAProxy as backends: TLS towards them, and TLS that passes through to them.
+//! nginx and HAProxy as backends, with re-encryption and with TLS passthrough.
 
 use std::net::SocketAddr;
 
@@ -10,13 +10,13 @@ use crate::harness::{Need, turn, until};
 
 const NEEDS: [Need; 5] = [CURL, OPENSSL, NGINX[0], NGINX[1], HAPROXY];
 
-/// A backend that checks would find out is tried all the same.
+/// Disables health checks, so that the node attempts a backend that would fail them.
 const UNCHECKED: &str = "health_check: { type: none }";
 
-/// nginx with TLS; it says the name that was asked for, who the client is and whether a session was
+/// nginx with TLS. It reports the SNI name, the client's identity and whether the session was
 /// resumed (`r` or `.`).
 pub(super) fn nginx(certs: &Certs, stem: &str, more: &str) -> Server {
-    // Its own default is TLS 1.2 and older.
+    // nginx defaults to TLS 1.2 and older.
     let versions = match more.contains("ssl_protocols") {
         true => "",
         false => "ssl_protocols TLSv1.2 TLSv1.3;",
@@ -30,7 +30,7 @@ pub(super) fn nginx(certs: &Certs, stem: &str, more: &str) -> Server {
     Server::nginx(address, &blocks)
 }
 
-/// HAProxy with TLS; it says the name that was asked for, who the client is and whether a session was
+/// HAProxy with TLS. It reports the SNI name, the client's identity and whether the session was
 /// resumed (`1` or `0`).
 pub(super) fn haproxy(certs: &Certs, more: &str) -> Server {
     let address = loopback();
@@ -67,7 +67,7 @@ fn backends_are_reached_by_tls_that_is_verified_and_resumed() {
             &by_authority,
             "nginx app.example.com  ",
         ),
-        // No name is asked for where there is none, and the address is in the certificate.
+        // No SNI is sent for an IP address, and the certificate lists the address.
         (nginx(&certs, "server", ""), &by_address, "nginx   "),
         (nginx(&certs, "pinned", ""), &pinned, "nginx app.example.com  "),
         (haproxy(&certs, ""), &by_authority, "haproxy app.example.com  "),
@@ -95,7 +95,7 @@ fn a_backend_that_demands_a_certificate_gets_it() {
         let server = nginx(&certs, "server", &format!("{demand} ssl_protocols {version};"));
         let (_good, web) = node(&[server.address], &[&with("client.a")]);
         assert!(curl(&[&url(web)]).starts_with("nginx localhost CN=client.a"), "{version}");
-        // nginx ends the handshake in either case, and then says 400 and why.
+        // nginx completes the handshake in both cases, then returns 400 with the reason.
         let (_expired, web) = node(&[server.address], &[&with("expired"), UNCHECKED]);
         assert!(curl_fails(&[&url(web)]).contains("400"), "{version}");
         let (_none, web) = node(&[server.address], &[&format!("{trust} }}"), UNCHECKED]);
@@ -107,7 +107,7 @@ fn a_backend_that_demands_a_certificate_gets_it() {
         let server = haproxy(&certs, &demand);
         let (_good, web) = node(&[server.address], &[&with("client.b")]);
         assert!(curl(&[&url(web)]).starts_with("haproxy localhost /CN=client.b"), "{version}");
-        // HAProxy breaks the handshake off. By TLS 1.3 it was done by then, as the client sees it.
+        // HAProxy aborts the handshake. With TLS 1.3, the client already considers it complete.
         let (none, web) = node(&[server.address], &[&format!("{trust} }}"), UNCHECKED]);
         curl_fails(&[&url(web)]);
         let reason = match version {
@@ -146,7 +146,7 @@ fn a_backend_that_cannot_be_verified_gets_nothing() {
         curl(&[&url(web)]);
         assert!(node.log().contains("insecure_skip_verify"), "{}", node.log());
     }
-    // Plain text towards TLS, and TLS towards plain text.
+    // Plaintext to a TLS backend, and TLS to a plaintext backend.
     let plain = crate::harness::backend::Backend::http("plain");
     let keys = format!("backend_tls: {{ ca: \"{}\" }}", file("ca.crt"));
     let (node, web) = node(&[plain.address()], &[&keys, "connect_attempts: 1", UNCHECKED]);

@@ -1,4 +1,4 @@
-//! `openssl s_client` and `s_time` at a rule where TLS ends.
+//! `openssl s_client` and `s_time` against a rule that terminates TLS.
 
 use std::process::Command;
 use std::time::Duration;
@@ -68,7 +68,7 @@ fn every_kind_of_key_signs_for_either_version() {
         rules += &rule(stem, listen, &[backend.address()], &[&tls]);
         listen
     });
-    // Two kinds for the same name: each client gets what it can check.
+    // With two key types for one name, each client gets a certificate that it can verify.
     let both = loopback();
     let tls =
         format!("tls: {{ {}, certificates: [{{ {} }}] }}", certs.pair("p256"), certs.pair("rsa"));
@@ -89,7 +89,7 @@ fn every_kind_of_key_signs_for_either_version() {
             ("ECDSA+SHA256:RSA-PSS+SHA256", "p256"),
         ] {
             let shaken = shake(&certs, both, &[version, "-sigalgs", offered]);
-            // The authority has signed by ECDSA, which a client of RSA alone need not take.
+            // The CA signs with ECDSA, which an RSA-only client need not accept.
             assert_eq!(shaken.field("subject=CN ="), Some(subject), "{version} {offered}");
         }
     }
@@ -133,7 +133,8 @@ fn old_versions_are_refused_by_an_alert() {
         [(old, "-tls1"), (old, "-tls1_1"), (new, "-tls1"), (new, "-tls1_1"), (new, "-tls1_2")]
     {
         let refused = shake(&certs, address, &[&ancient[..], &[version]].concat());
-        // The version of the protocol, or of a hello that lacks what every newer one has.
+        // protocol_version (70), or handshake_failure (40) if the ClientHello lacks newer
+        // extensions.
         assert!(matches!(refused.alert(), Some(70 | 40)), "{}", refused.0);
         assert_eq!(refused.backend(), None, "{}", refused.0);
     }
@@ -147,10 +148,10 @@ fn old_versions_are_refused_by_an_alert() {
 fn keys_are_exchanged_over_every_group_also_after_a_second_hello() {
     let Some(_turn) = turn(&[OPENSSL]) else { return };
     let (certs, backend) = (Certs::make(), Backend::http("b"));
-    // Of RSA: by TLS 1.2 a client speaks of groups for signatures as well.
+    // Use RSA, because in TLS 1.2 the client's groups also restrict the signature curves.
     certs.issue("rsa", &["rsa:2048"], &["localhost"]);
     let (_node, web) = node(&[backend.address()], &[&format!("tls: {{ {} }}", certs.pair("rsa"))]);
-    // With the last one, the client guesses a group that is not spoken here and is asked again.
+    // In the last case, the client's key share is unsupported and triggers a HelloRetryRequest.
     for (groups, used) in [
         ("X25519", "X25519, 253 bits"),
         ("P-256", "ECDH, prime256v1, 256 bits"),
@@ -163,7 +164,7 @@ fn keys_are_exchanged_over_every_group_also_after_a_second_hello() {
             assert_eq!(shaken.field("Server Temp Key:"), Some(used), "{version} {groups}");
         }
     }
-    // OpenSSL knows it from 3.5 on.
+    // OpenSSL supports this group from version 3.5.
     let hybrid = "X25519MLKEM768";
     let shaken = shake(&certs, web, &["-tls1_3", "-groups", hybrid]);
     if shaken.0.contains("CONNECTED") {
@@ -189,7 +190,7 @@ fn a_client_that_asks_for_it_gets_the_staple_of_the_certificate() {
         for told in ["OCSP Response Status: successful", "Cert Status: good"] {
             assert!(shaken.0.contains(told), "{version}: {}", shaken.0);
         }
-        // The other certificate has none, and who does not ask gets none.
+        // No OCSP response is stapled for the other certificate, or unless the client requests one.
         let other = ["-status", "-servername", "www.example.com"];
         for arguments in [&[version][..], &[&[version], &other[..]].concat()] {
             let shaken = shake(&certs, web, arguments);
@@ -221,7 +222,7 @@ fn s_time_opens_and_resumes_sessions_without_an_error() {
             all += count as u64;
         }
     }
-    // It goes as soon as it has its answer, without a word.
+    // The client disconnects abruptly as soon as it has its response.
     until("all of them are counted", SOON, || {
         let good = ["ok", "client_reset", "client_closed"].map(|reason| ended(&node, reason));
         (good.iter().sum::<u64>() >= all).then_some(())

@@ -1,5 +1,5 @@
-//! Every example of TLS in the manual, run as it stands there: clients that others wrote in
-//! front, and servers that others wrote behind. Only addresses and the place of the files are put in.
+//! Runs every TLS example in the manual with third-party clients and backends. Only addresses and
+//! file paths are substituted.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -51,7 +51,7 @@ fn every_example_of_tls_does_what_its_page_says() {
     assert_eq!(driven.len(), 8, "have examples gone? {driven:?}");
 }
 
-/// The example with these servers in the place of its backends, and where it listens.
+/// Starts the example with these servers as its backends. Also returns the rule's address.
 #[track_caller]
 fn start(certs: &Certs, text: &str, backends: &[(&str, SocketAddr)]) -> (Node, SocketAddr) {
     let web = loopback();
@@ -62,20 +62,20 @@ fn start(certs: &Certs, text: &str, backends: &[(&str, SocketAddr)]) -> (Node, S
         assert!(text.contains(written), "{written} is not in the example");
         text = text.replace(written, &address.to_string());
     }
-    // Whoever is in front of us is on this machine.
+    // In this test, the trusted proxy is on loopback.
     text = text.replace("10.0.0.0/8", "127.0.0.0/8");
     assert!(!text.contains("10.0."), "an address is left:\n{text}");
     (Node::start(Host::here(), "n", &text), web)
 }
 
-/// What curl gets over TLS from `name` at `web`.
+/// The output of curl for an HTTPS request to `name` at `web`.
 #[track_caller]
 fn get(certs: &Certs, web: SocketAddr, name: &str, more: &[&str]) -> String {
     let (url, resolve, ca) = request(certs, web, name);
     curl(&[&["--cacert", &ca, "--resolve", &resolve, &url], more].concat())
 }
 
-/// That it gets nothing.
+/// Like `get`, but asserts that the request fails.
 #[track_caller]
 fn gets_nothing(certs: &Certs, web: SocketAddr, name: &str, more: &[&str]) -> String {
     let (url, resolve, ca) = request(certs, web, name);
@@ -143,7 +143,7 @@ fn tls_passes_through_by_name(text: &str) {
 
 fn tls_passes_through_by_protocol(text: &str) {
     let certs = Certs::make();
-    // nginx refuses protocols that it does not know.
+    // nginx rejects unknown ALPN protocols.
     let acme = haproxy(&certs, "");
     let [api, rest] = ["api", "rest"].map(|stem| server(&certs, stem, &["*.example.com"]));
     let backends = [
@@ -170,7 +170,7 @@ fn tls_passes_through_by_protocol(text: &str) {
 
 fn backends_are_reached_by_tls(text: &str) {
     let certs = Certs::make();
-    // The last is pinned: whatever its name, and from no authority that is named.
+    // The last certificate is pinned, so its name and issuer do not matter.
     let [app, other, pinned] = [
         server(&certs, "of-app", &["app.internal"]),
         server(&certs, "of-other", &["other.internal"]),
@@ -188,7 +188,7 @@ fn backends_are_reached_by_tls(text: &str) {
         .map(|_| get(&certs, web, "localhost", &[]))
         .map(|said| said.split(' ').take(2).collect::<Vec<_>>().join(" "))
         .collect();
-    // nginx says by which name it was asked for: an address is none.
+    // nginx reports the SNI name, which is not sent for an IP address.
     let told: Vec<_> = said.iter().map(String::as_str).collect();
     assert_eq!(told, ["Reply from", "nginx ", "nginx app.internal", "nginx other.internal"]);
 }
@@ -231,7 +231,7 @@ fn clients_may_show_certificates(text: &str) {
     let shown = ["--cert", &cert, "--key", &key];
     let mut admitted = [0, 0];
     for (i, more) in [&shown[..], &[]].into_iter().enumerate() {
-        // A bucket each: what one has used is not missing from the other's.
+        // Each client has its own token bucket.
         let refused = (0..20).find(|_| {
             let (url, resolve, ca) = request(&certs, web, "localhost");
             let arguments = [&["--cacert", &ca, "--resolve", &resolve, &url], more].concat();

@@ -1,4 +1,4 @@
-//! Handshakes that are begun and not gone on with.
+//! TLS handshakes that stall before completion.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -12,7 +12,7 @@ use crate::harness::node::SOON;
 use crate::harness::tls_client::TlsClient;
 use crate::harness::{report, turn, until};
 
-/// The head of a hello of 512 bytes, and a little of it.
+/// The header and first bytes of a 512-byte ClientHello.
 const HALF_A_HELLO: &[u8] = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03half a hello";
 
 #[test]
@@ -23,7 +23,7 @@ fn a_thousand_half_open_handshakes_do_not_stand_in_a_good_clients_way() {
     let tls = terminate(&certs, ", handshake_timeout: 60s");
     let (node, web) = node(&[backend.address()], &[&tls]);
     let client = TlsClient::new(&certs);
-    // The tenth part that was the quickest: whatever else the machine does makes the others slower.
+    // Use p10, because other load on the host inflates the slower samples.
     let quick = || {
         let mut times: Vec<Duration> =
             (0..300).map(|_| client.open(web).expect("a good client is served").1).collect();
@@ -64,7 +64,7 @@ fn a_handshake_that_takes_too_long_is_ended_however_it_goes_on() {
     let (certs, backend) = (Certs::make(), Backend::http("b"));
     let (node, web) = node(&[backend.address()], &[&terminate(&certs, ", handshake_timeout: 2s")]);
     let client = TlsClient::new(&certs);
-    // One says nothing, one half of its hello, and one a byte of it each second.
+    // One client sends nothing, one sends a partial ClientHello, and one sends a byte per second.
     let mut streams = [0, HALF_A_HELLO.len(), 1].map(|said| {
         let mut stream = TcpStream::connect(web).unwrap();
         stream.set_read_timeout(Some(SOON)).unwrap();

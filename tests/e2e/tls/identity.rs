@@ -1,4 +1,4 @@
-//! `curl` with client certificates: who may go where.
+//! Access control by client certificate, tested with `curl`.
 
 use std::collections::BTreeMap;
 

@@ -10,10 +10,10 @@ use crate::harness::server::{HAPROXY, NGINX, Server, loopback};
 use crate::harness::{Need, turn, until};
 
 const NEEDS: [Need; 5] = [CURL, OPENSSL, NGINX[0], NGINX[1], HAPROXY];
-/// Where clients come from, so that they can be told from the servers on 127.0.0.1.
+/// The source address of clients, distinct from the servers on 127.0.0.1.
 pub(super) const CLIENT: &str = "127.0.0.9";
 
-/// nginx that reads headers of both versions and says whom they name.
+/// nginx that accepts PROXY v1 and v2 headers and reports the client address.
 pub(super) fn nginx(certs: &Certs, tls: bool) -> Server {
     let address = loopback();
     let (cert, key) = (certs.path("server.crt"), certs.path("server.key"));
@@ -31,7 +31,7 @@ pub(super) fn nginx(certs: &Certs, tls: bool) -> Server {
     )
 }
 
-/// HAProxy that reads headers of both versions and says whom they name.
+/// HAProxy that accepts PROXY v1 and v2 headers and reports the client address.
 fn haproxy(certs: &Certs, tls: bool) -> Server {
     let address = loopback();
     let sealed = if tls { format!("ssl crt {}", certs.bundle("server")) } else { String::new() };
@@ -45,7 +45,7 @@ fn haproxy(certs: &Certs, tls: bool) -> Server {
     )
 }
 
-/// HAProxy that passes connections on, each with a header.
+/// HAProxy that forwards connections with a PROXY header.
 pub(super) fn haproxy_in_front(web: SocketAddr, bind: &str, manner: &str) -> Server {
     let address = loopback();
     Server::haproxy(
@@ -54,7 +54,7 @@ pub(super) fn haproxy_in_front(web: SocketAddr, bind: &str, manner: &str) -> Ser
     )
 }
 
-/// nginx that does.
+/// nginx that forwards connections with a PROXY header.
 fn nginx_in_front(web: SocketAddr) -> Server {
     let address = loopback();
     let server = format!("server {{ listen {address}; proxy_pass {web}; proxy_protocol on; }}");
@@ -79,7 +79,7 @@ fn backends_learn_of_the_client_by_headers_of_both_versions() {
     for version in ["v1", "v2"] {
         let send = format!("proxy_protocol: {{ send: {version} }}");
         for tls in [false, true] {
-            // The header goes ahead of TLS.
+            // The header precedes the TLS handshake.
             let keys: &[&str] = if tls { &[&send, &backend_tls] } else { &[&send] };
             for (server, name) in [(nginx(&certs, tls), "nginx"), (haproxy(&certs, tls), "haproxy")]
             {
@@ -88,7 +88,7 @@ fn backends_learn_of_the_client_by_headers_of_both_versions() {
                 assert_eq!(said.trim(), format!("{name} {CLIENT} to {web}"), "{version} {tls}");
             }
         }
-        // Ahead of TLS that passes through.
+        // The header also precedes passed-through TLS.
         for (server, name) in [(nginx(&certs, true), "nginx"), (haproxy(&certs, true), "haproxy")] {
             let (_node, web) = node(&[server.address], &[&send, "tls: { mode: passthrough }"]);
             let url = format!("https://localhost:{}/", web.port());
@@ -154,7 +154,7 @@ fn the_client_that_a_balancer_in_front_names_is_the_client() {
     let Some(_turn) = turn(&NEEDS) else { return };
     let certs = Certs::make();
     let server = nginx(&certs, false);
-    // Two connections each, and no more for an hour.
+    // Each client is limited to two connections per hour.
     let keys = [
         "proxy_protocol: { accept: true, send: v2 }",
         "rate_limit: { type: fixed_window, limit: 2, window: 1h }",
@@ -180,7 +180,7 @@ fn the_client_that_a_balancer_in_front_names_is_the_client() {
             curl_fails(&["--interface", client, &url]);
         }
         wait_ended(&node, "rate_limited", 2);
-        // Who comes by itself is none of those that may name others, and who may has to.
+        // An untrusted source may not send a PROXY header, and a trusted source must send one.
         let direct = format!("http://{web}/");
         let before = [ended(&node, "proxy_untrusted"), ended(&node, "proxy_header")];
         curl_fails(&["--interface", CLIENT, &direct]);

@@ -1,4 +1,4 @@
-//! Client certificates that are taken, and those that are refused: by which alert, and how it counts.
+//! Accepted and rejected client certificates, with the TLS alert and counter for each rejection.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -32,7 +32,7 @@ fn a_client_certificate_is_taken_or_refused_by_the_alert_that_says_why() {
         ("expired", 45, "tls_expired_certificate"),
         ("revoked", 44, "tls_revoked_certificate"),
         ("wrong/client.a", 48, "tls_untrusted_certificate"),
-        // A server's certificate is none to come as a client with.
+        // A server certificate is not valid for client authentication.
         ("server", 43, "tls_untrusted_certificate"),
         ("none", 116, "tls_no_certificate"),
     ];
@@ -119,7 +119,7 @@ fn a_session_of_a_certificate_that_was_revoked_meanwhile_does_not_go_on() {
         (show(&certs, web, "client.a", "-tls1_3").alert() == Some(44)).then_some(())
     });
     show(&certs, web, "client.b", "-tls1_3").assert_answered("b");
-    // The certificate that stands in the ticket does not help any more, and the one that is shown is revoked.
+    // The certificate in the ticket is no longer accepted, and the presented one is revoked.
     for version in versions {
         let (file, shown) = (session(version), certs.shown("client.a"));
         let shown = shown.each_ref().map(|text| &text[..]);
@@ -152,7 +152,7 @@ fn what_is_no_tls_or_half_of_it_is_refused_and_counted() {
     wait_ended(&node, "not_tls", 1);
     say(b"\x16\x03\x01\x01\x00\x01", true);
     wait_ended(&node, "client_gone", 1);
-    // A hello of 16 MiB, announced.
+    // Announce a 16 MiB ClientHello.
     let heard = say(b"\x16\x03\x01\x00\x04\x01\xff\xff\xff", false);
     assert_eq!(heard.first(), Some(&21), "an alert: {heard:?}");
     wait_ended(&node, "tls_failed", 1);

@@ -1,4 +1,4 @@
-//! Certificates that change on disk while connections are made and live.
+//! Certificate renewal on disk while connections are being opened and used.
 
 use std::fs;
 
@@ -45,7 +45,7 @@ fn a_certificate_that_changes_on_disk_is_shown_and_no_connection_is_dropped() {
         assert_eq!(line.lives(), Ok(()));
     }
 
-    // Half a renewal is none: the old one stays until both files belong together.
+    // The old certificate stays in use until the new certificate and key match.
     let (key, cert) = (certs.path("site.key"), certs.path("site.crt"));
     let good = [&key, &cert].map(|file| fs::read(file).unwrap());
     let last = on_disk();

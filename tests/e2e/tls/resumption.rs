@@ -1,4 +1,4 @@
-//! Sessions of `openssl` that begin on one node and go on at another.
+//! TLS session resumption across nodes, tested with `openssl`.
 
 use super::{OPENSSL, mutual, terminate};
 use crate::harness::certs::Certs;
@@ -15,7 +15,7 @@ fn a_session_goes_on_at_every_node_also_when_its_first_one_is_dead() {
     let Some(_turn) = turn(&[OPENSSL]) else { return };
     let certs = Certs::make();
     let mut trio = Trio::start(&[&mutual(&certs)]);
-    // Whose secret it is comes to light only when all have heard of each other.
+    // The nodes agree on a ticket secret only after they have all exchanged gossip.
     let sealing = |node: &Node| node.metric("tidegate_ticket_sealing_age_seconds", &[]) > Some(0.0);
     until("all nodes make tickets", SOON, || trio.nodes.iter().all(sealing).then_some(()));
     let session = |version: &str| certs.path(&format!("session{version}"));
@@ -27,7 +27,7 @@ fn a_session_goes_on_at_every_node_also_when_its_first_one_is_dead() {
         let first = shake(&certs, trio.web[0], &begin);
         assert!(first.backend().is_some() && !first.resumed(), "{}", first.0);
     }
-    // The certificate is in the ticket, and not shown again.
+    // The client certificate is stored in the ticket and is not presented again.
     let resumes = |node: usize, version: &str| {
         let again = shake(&certs, trio.web[node], &[version, "-sess_in", &session(version)]);
         let resumed = again.resumed();

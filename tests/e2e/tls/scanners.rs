@@ -1,4 +1,4 @@
-//! What scanners find at a rule where TLS ends: nothing weak.
+//! TLS scanners must find no weakness in a rule that terminates TLS.
 
 use std::fs;
 use std::process::Command;
@@ -15,21 +15,21 @@ use crate::harness::{Need, report, run, try_run, turn};
 const TESTSSL: Need = Need::Tool("testssl", "testssl.sh");
 const SSLSCAN: Need = Need::Tool("sslscan", "sslscan");
 
-/// Findings of testssl.sh that are no flaw of ours.
+/// Findings of testssl.sh that are not defects in tidegate.
 const EXCEPTIONS: [(&str, &str); 4] = [
-    // All suites are strong, so that the client's order holds: who has no AES in hardware asks for
-    // ChaCha20 first.
+    // All suites are strong, so the client's order applies. Clients without hardware AES prefer
+    // ChaCha20.
     ("cipher_order", "NOT a cipher order configured"),
-    // The certificate is of an authority for tests, which has no place to ask.
+    // The test CA has no CRL or OCSP endpoint.
     ("cert_revocation", "Neither CRL nor OCSP URI provided"),
-    // It may go before it has read the ticket, which follows a handshake of TLS 1.3; resumption has tests
-    // of its own.
+    // The scanner may disconnect before it reads the ticket, which TLS 1.3 sends after the
+    // handshake. Resumption has separate tests.
     ("sessionresumption_ticket", "check failed because of connect problem"),
-    // Of the machine that runs it.
+    // This concerns the host that runs the scanner.
     ("engine_problem", "No engine or GOST support"),
 ];
 
-/// Checks that must have been made, or a clean result says nothing.
+/// Checks that must have run for a clean result to be meaningful.
 const MADE: [&str; 22] = [
     "SSLv2",
     "SSLv3",
@@ -95,7 +95,7 @@ fn testssl_finds_no_weak_protocol_no_weak_cipher_and_no_known_flaw() {
         .filter(|finding| !["OK", "INFO", "LOW"].contains(&&text(finding, "severity")[..]))
         .filter(|finding| {
             let (id, found) = (text(finding, "id"), text(finding, "finding"));
-            // With two certificates, what is found of one has its number in the name.
+            // With two certificates, the name of a finding includes the certificate's number.
             let same = |(name, what): &(&str, &str)| {
                 id.split(' ').next() == Some(*name) && found.starts_with(what)
             };
@@ -139,7 +139,7 @@ fn sslscan_finds_two_versions_and_strong_ciphers() {
             .any(|strength| line.contains(&format!("strength=\"{strength}\"")))
     };
     assert_eq!(ciphers.iter().find(weak), None);
-    // Three of TLS 1.3, and three of TLS 1.2 for each kind of key.
+    // Three TLS 1.3 suites, and three TLS 1.2 suites per key type.
     assert_eq!(ciphers.len(), 9, "{found}");
     for flaw in
         ["vulnerable=\"1\"", "<compression supported=\"1\"", "<renegotiation supported=\"1\""]
@@ -147,7 +147,7 @@ fn sslscan_finds_two_versions_and_strong_ciphers() {
         assert!(!found.contains(flaw), "{flaw}: {found}");
     }
 
-    // That it would say so, for a server that is weak.
+    // As a control, verify that the scanner reports a weak server.
     let address = loopback();
     let old = "ssl-min-ver TLSv1.0 ciphers ALL:@SECLEVEL=0";
     let bundle = certs.bundle("rsa");
