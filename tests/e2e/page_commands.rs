@@ -2,7 +2,7 @@
 //! are `sh` blocks and the text after `$` in `console` blocks.
 //!
 //! They run on a host with a small cluster at the documented addresses: three nodes on 10.0.0.1 to
-//! 10.0.0.3, and backends on 10.0.1.1:8081 to 3. The `tidegate` command queries the first node,
+//! 10.0.0.3, and three backends from 10.0.1.1:8081. The `tidegate` command queries the first node,
 //! whose configuration is in `/etc/tidegate`. The TCP rule `web` listens on port 8080 and the HTTP
 //! rule `api` on 8088, also on 127.0.0.1. A block may have annotations after `sh`, which are not
 //! rendered:
