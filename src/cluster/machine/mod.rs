@@ -435,6 +435,8 @@ impl GossipMachine {
             self.driver.broadcast(&leaving.bytes());
             self.driver.gossip(now);
             self.update_key_owners(now);
+            // The handover must start now, or the node could exit before the next roster refresh.
+            self.update_limit_owners(now);
             self.roster_stale = true;
         }
         for to in self.peers() {

@@ -159,7 +159,7 @@ impl GossipMachine {
 
     /// Updates the members that own rate limit keys. A leaving node hands over its keys while it is
     /// still serving.
-    fn update_limit_owners(&mut self, now: Instant) {
+    pub(super) fn update_limit_owners(&mut self, now: Instant) {
         let own = self.driver.identity();
         let peers = self.roster.rows().filter(|row| row.shares()).map(|row| row.identity);
         let mut owners: Vec<(Actor, u64)> =
