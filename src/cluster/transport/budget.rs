@@ -198,7 +198,7 @@ mod tests {
         let start = now();
         let actor = |node| Actor { node: NodeId(node), boot: BootId::new(1) };
         let mut budget = ReceiveBudget::new(start);
-        let accepted = (0..5000).filter(|_| budget.admit(start, actor(1), true)).count();
+        let accepted = (0..20_000).filter(|_| budget.admit(start, actor(1), true)).count();
         assert_eq!(accepted, PER_PEER as usize);
         assert!(budget.admit(start, actor(2), true));
         let accepted = (0..5000).filter(|node| budget.admit(start, actor(*node), false)).count();
