@@ -364,8 +364,9 @@ async fn serve(
     }
     tokio::select! {
         biased;
-        _ = node.drain() => {}
+        // Polled first, because the drain of an idle node can complete in its first poll.
         _ = service_manager::draining(&node) => {}
+        _ = node.drain() => {}
         name = stop.received() => tracing::warn!(name, "second signal: stopping immediately"),
     }
     ExitCode::SUCCESS

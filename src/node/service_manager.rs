@@ -52,7 +52,7 @@ pub(super) async fn draining(node: &Node) -> Infallible {
     let _flush = FlushOnDrop;
     let extension = DRAIN_EXTENSION.as_micros();
     loop {
-        let status = status_line(node);
+        let status = status_line_with("draining".to_owned(), node);
         send(format!("STOPPING=1\nEXTEND_TIMEOUT_USEC={extension}\nSTATUS={status}\n"));
         sleep(DRAIN_INTERVAL).await;
     }
@@ -99,18 +99,22 @@ impl Drop for FlushOnDrop {
 
 /// The one-line summary that `systemctl status` shows.
 fn status_line(node: &Node) -> String {
-    let error = node.reload_status.status().error;
-    let mut line = match node.ready() {
+    let state = match node.ready() {
         Ok(()) => "ready".to_owned(),
         Err(_) if *node.draining.borrow() => "draining".to_owned(),
         Err(reasons) => format!("not ready: {}", reasons.join("; ")),
     };
+    status_line_with(state, node)
+}
+
+/// Appends the node's counts and its last configuration error to `line`.
+fn status_line_with(mut line: String, node: &Node) -> String {
     let (rules, connections) = (node.plan().rules.len(), node.workers.live());
     let _ = write!(line, ", {}, {}", count(rules as u64, "rule"), count(connections, "connection"));
     if let Some(cluster) = &node.cluster {
         let _ = write!(line, ", {} alive", count(cluster.metrics().alive, "node"));
     }
-    if let Some(error) = error {
+    if let Some(error) = node.reload_status.status().error {
         let _ = write!(
             line,
             "; the configuration was rejected: {}",

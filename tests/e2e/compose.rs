@@ -248,12 +248,16 @@ fn the_compose_cluster_heals_after_a_cut_and_turns_from_a_stopped_backend() {
     let start = Instant::now();
     let load = cluster.clients(&[0, 1, 2]);
 
-    // Partition node1 from node2 and node3. All nodes still reach the backends.
-    let lonely = nodes[0].address();
+    // Partition node1 from node2 and node3. All nodes still reach the backends. Both directions are
+    // blocked, because any datagram that reaches node1 clears its suspicion of the sender.
+    let isolated = nodes[0].address();
+    let majority = [nodes[1].host(), nodes[2].host()];
     let cut = |action: &str| {
-        let rule = format!("-w 5 {action} INPUT -s {lonely} -j DROP");
-        for node in &nodes[1..] {
-            node.host().inside(|| run(Command::new("iptables").args(rule.split(' ')), SOON));
+        for host in &majority {
+            for direction in ["INPUT -s", "OUTPUT -d"] {
+                let rule = format!("-w 5 {action} {direction} {isolated} -j DROP");
+                host.inside(|| run(Command::new("iptables").args(rule.split(' ')), SOON));
+            }
         }
     };
     let admins: Vec<Admin> = nodes.iter().map(Admin::of).collect();
